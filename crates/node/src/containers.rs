@@ -291,7 +291,7 @@ impl Containers {
 
     /// Returns `None` if the call failed. Otherwise a pause returns the container's charge in MB.
     async fn engine_call(&self, container: u64, call: EngineCall) -> Option<u64> {
-        if self.get(container).is_none() && !self.cells().contains_key(&container) {
+        if self.get(container).is_none() && !self.cells.lock().contains_key(&container) {
             // The container failed before the engine was asked to start it.
             return Some(0);
         }
@@ -329,7 +329,7 @@ impl Containers {
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
         let runtime = program.runtime;
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
-        let (log, memory_use) = match self.cells().get(&container) {
+        let (log, memory_use) = match self.cells.lock().get(&container) {
             Some(cell) => {
                 cell.log.set_limit(limit_bytes);
                 (cell.log.clone(), cell.memory_use.clone())
@@ -479,7 +479,7 @@ impl Containers {
     /// The engine no longer has the container.
     fn forget(&self, container: u64) {
         // Dropping the entry may be slow, so do it outside the lock.
-        let gone = (self.table.remove(container), self.cells().remove(&container));
+        let gone = (self.table.remove(container), self.cells.lock().remove(&container));
         gone.0.iter().for_each(|local| local.traffic.end());
         drop(gone);
         self.volumes.unmount(container);

@@ -17,7 +17,7 @@ use embermesh_core::output::{Cut, Output, Refusal, ReserveAnswer, SendReserve, S
 use embermesh_core::quota::{Namespace, Throttle};
 use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, StreamId, Time};
 use embermesh_host::clock::Clock;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
@@ -169,7 +169,7 @@ impl Driver {
             (under_way && !is_assigned && !core.knows_activation(id), outputs)
         };
         if gone {
-            self.waiting().activations.remove(&id);
+            self.waiting.lock().activations.remove(&id);
         }
         self.carry_out(outputs);
         gone
@@ -206,7 +206,7 @@ impl Driver {
                 Some(Output::Admission { throttle, .. }) => StepOutput::Now(throttle),
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    self.waiting().calls.insert(call, sender);
+                    self.waiting.lock().calls.insert(call, sender);
                     StepOutput::Later(receiver)
                 }
             };
@@ -217,18 +217,18 @@ impl Driver {
 
     /// A call no longer waits to be admitted.
     pub(crate) fn forget_call(&self, call: u64) {
-        self.waiting().calls.remove(&call);
+        self.waiting.lock().calls.remove(&call);
     }
 
     /// The channel on which the core cuts the stream, until `forget_stream`.
     pub(crate) fn watch_stream(&self, stream: StreamId) -> oneshot::Receiver<Cut> {
         let (sender, receiver) = oneshot::channel();
-        self.waiting().streams.insert(stream, sender);
+        self.waiting.lock().streams.insert(stream, sender);
         receiver
     }
 
     pub(crate) fn forget_stream(&self, stream: StreamId) {
-        self.waiting().streams.remove(&stream);
+        self.waiting.lock().streams.remove(&stream);
     }
 
     /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
@@ -246,7 +246,7 @@ impl Driver {
                 Some(Output::AnswerReserve { answer, .. }) => StepOutput::Now(answer),
                 _ => {
                     let (sender, receiver) = oneshot::channel();
-                    self.waiting().reserves.entry(request.clone()).or_default().push(sender);
+                    self.waiting.lock().reserves.entry(request.clone()).or_default().push(sender);
                     StepOutput::Later(receiver)
                 }
             };
@@ -315,7 +315,7 @@ impl Driver {
             None => {
                 // Register under the core's lock, so that the next step finds the channel.
                 let (sender, receiver) = oneshot::channel();
-                self.waiting().activations.insert(id, sender);
+                self.waiting.lock().activations.insert(id, sender);
                 StepOutput::Later(receiver)
             }
         };
@@ -327,20 +327,16 @@ impl Driver {
         self.core.lock()
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
-    }
-
     fn carry_out(&self, outputs: Vec<Output>) {
         let mut executor = None;
         for output in outputs {
             match output {
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
                 Output::Admission { call, throttle } => {
-                    drop(self.waiting().calls.remove(&call).map(|task| task.send(throttle)))
+                    drop(self.waiting.lock().calls.remove(&call).map(|task| task.send(throttle)))
                 }
                 Output::CutStream { stream, why } => {
-                    self.waiting().streams.remove(&stream).map(|task| task.send(why));
+                    self.waiting.lock().streams.remove(&stream).map(|task| task.send(why));
                 }
                 output if assigned_to(&output).is_some() => self.assign(output),
                 // The executor is gone only after the node has stopped and been dropped.
@@ -356,14 +352,14 @@ impl Driver {
     /// Sends an assignment to the activation's waiting task.
     fn assign(&self, output: Output) {
         let Some((id, assignment)) = assignment(output) else { return };
-        let waiting = self.waiting().activations.remove(&id);
+        let waiting = self.waiting.lock().activations.remove(&id);
         if waiting.is_none_or(|sender| sender.send(assignment).is_err()) {
             tracing::error!(activation = %id, "no task is waiting for this activation's assignment");
         }
     }
 
     fn answer_waiting(&self, request: &RequestId, answer: &ReserveAnswer) {
-        let waiting = self.waiting().reserves.remove(request);
+        let waiting = self.waiting.lock().reserves.remove(request);
         let again = repeated(answer);
         // The first request executes the run. Its duplicates wait for that run's result.
         for (n, sender) in waiting.into_iter().flatten().enumerate() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -25,7 +25,7 @@ pub struct Announced {
 
 impl AwaitingLogs {
     pub fn announce(self: &Arc<Self>, id: ActivationId) -> Announced {
-        self.ids().insert(id);
+        self.ids.lock().insert(id);
         Announced { awaiting_logs: self.clone(), id }
     }
 
@@ -36,7 +36,7 @@ impl AwaitingLogs {
 
     /// Like `settled`, for all records that are outstanding now.
     pub async fn all_settled(&self, longest: Duration) {
-        let now: Vec<_> = self.ids().iter().copied().collect();
+        let now: Vec<_> = self.ids.lock().iter().copied().collect();
         let all = async {
             for id in now {
                 self.gone(id).await;
@@ -48,21 +48,17 @@ impl AwaitingLogs {
     async fn gone(&self, id: ActivationId) {
         loop {
             let one_less = self.one_less.notified();
-            if !self.ids().contains(&id) {
+            if !self.ids.lock().contains(&id) {
                 return;
             }
             one_less.await;
         }
     }
-
-    fn ids(&self) -> MutexGuard<'_, HashSet<ActivationId>> {
-        self.ids.lock()
-    }
 }
 
 impl Drop for Announced {
     fn drop(&mut self) {
-        self.awaiting_logs.ids().remove(&self.id);
+        self.awaiting_logs.ids.lock().remove(&self.id);
         self.awaiting_logs.one_less.notify_waiters();
     }
 }

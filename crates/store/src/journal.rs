@@ -17,7 +17,7 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::detached::Detached;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -289,12 +289,12 @@ impl Journal {
 
     /// Counts a new replicated entry as pending. Fails if the queue is full or after `promise_no_more`.
     pub fn admit(&self, id: ActivationId) -> Result<(), JournalError> {
-        self.shared.admit(&mut self.shared.lock(), id)
+        self.shared.admit(&mut self.shared.state.lock(), id)
     }
 
     /// Adds a replicated entry to the pending set, or removes it.
     pub fn set_pending(&self, id: ActivationId, is_pending: bool) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let has_changed = if is_pending { state.pending.insert(id) } else { state.pending.remove(&id) };
         if has_changed {
             self.shared.pending_changed(&state);
@@ -303,21 +303,21 @@ impl Journal {
 
     /// Stops accepting activations. Pending ones continue.
     pub fn promise_no_more(&self) {
-        self.shared.lock().no_more = true;
+        self.shared.state.lock().no_more = true;
     }
 
     /// Undoes [`Journal::promise_no_more`].
     pub fn promise_again(&self) {
-        self.shared.lock().no_more = false;
+        self.shared.state.lock().no_more = false;
     }
 
     pub fn promises_no_more(&self) -> bool {
-        self.shared.lock().no_more
+        self.shared.state.lock().no_more
     }
 
     /// The number of pending activations.
     pub fn pending(&self) -> usize {
-        self.shared.lock().pending.len()
+        self.shared.state.lock().pending.len()
     }
 
     /// Waits until no activation is pending.
@@ -338,20 +338,20 @@ impl Journal {
 
     /// Transactions so far, and the steps in them.
     pub fn written(&self) -> (u64, u64) {
-        let state = self.shared.lock();
+        let state = self.shared.state.lock();
         (state.groups, state.steps)
     }
 
     /// Writes the queued steps and stops the thread. Returns false on timeout or if some steps could not be written.
     pub async fn close(&self, deadline: Duration) -> bool {
-        self.shared.lock().closing = true;
+        self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
         let mut ended = self.shared.ended.subscribe();
         if timeout(deadline, ended.wait_for(|ended| *ended)).await.is_err() {
             return false;
         }
         join(&self.thread);
-        !self.shared.lock().lost
+        !self.shared.state.lock().lost
     }
 
     fn step(&self, step: Step) -> impl Future<Output = Result<(), JournalError>> + Send + use<> {
@@ -379,7 +379,7 @@ impl Journal {
     fn hand_over(&self, step: Step) -> Result<oneshot::Receiver<Result<(), JournalError>>, JournalError> {
         let (done, on_disk) = oneshot::channel();
         let ask = Ask { step, done };
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if state.trouble && (ask.step.is_promise() || state.ended) {
             let reason = self.shared.trouble.borrow().clone();
             return Err(JournalError::Failed(reason.unwrap_or_default()));
@@ -399,17 +399,12 @@ impl Journal {
 
 impl Drop for Journal {
     fn drop(&mut self) {
-        self.shared.lock().closing = true;
+        self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // The state is consistent at every step that could panic.
-        self.state.lock()
-    }
-
     fn admit(&self, state: &mut State, id: ActivationId) -> Result<(), JournalError> {
         // What follows a failed activation is marked as pending beforehand, since a drain owes it too.
         if state.no_more && !state.pending.contains(&id) {
@@ -432,7 +427,7 @@ impl Shared {
     /// Handles a step's timeout: new activations fail fast until the current commit returns.
     fn late(&self) -> JournalError {
         let late = JournalError::Late { patience: self.options.patience };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.committing && !state.trouble {
             (state.trouble, state.late) = (true, true);
             self.trouble.send_replace(Some(late.to_string()));
@@ -491,7 +486,7 @@ impl Writing {
     }
 
     fn take_group(&self) -> Option<(Vec<Ask>, bool)> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if state.queue.is_empty() && !state.closing {
             return None;
         }
@@ -525,7 +520,7 @@ impl Writing {
     }
 
     fn settle(&self, group: Vec<Ask>) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         self.shared.answered(&mut state);
         state.groups += 1;
         state.steps += group.len() as u64;
@@ -550,7 +545,7 @@ impl Writing {
     /// Rolls back an acceptance whose caller has stopped waiting.
     fn take_back(&self, id: ActivationId) {
         let ask = Ask { step: Step::Forgotten(id), done: oneshot::channel().0 };
-        self.shared.lock().queue.push_back(ask);
+        self.shared.state.lock().queue.push_back(ask);
     }
 
     /// Fails the `Accepted` and `Started` steps of the group and of the queue. Requeues all other steps.
@@ -558,7 +553,7 @@ impl Writing {
         let reason = error.to_string();
         tracing::error!(%error, "the journal can't be written: new asynchronous invocations are refused");
         let mut refused = Vec::new();
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         self.shared.answered(&mut state);
         state.trouble = true;
         self.shared.trouble.send_replace(Some(reason.clone()));
@@ -586,7 +581,7 @@ impl Writing {
         loop {
             let last = !self.sleep(*pause).await;
             *pause = (*pause * 2).min(self.shared.options.longest_pause);
-            let ends = self.drain_group(&mut self.shared.lock());
+            let ends = self.drain_group(&mut self.shared.state.lock());
             let mut all = self.doubtful.clone();
             all.extend(steps(&ends));
             let tried = self.shared.store.commit_journal(&all);
@@ -594,7 +589,7 @@ impl Writing {
                 Ok(()) => {
                     self.doubtful.clear();
                     *pause = self.shared.options.first_pause;
-                    self.shared.lock().trouble = false;
+                    self.shared.state.lock().trouble = false;
                     self.settle(ends);
                     self.shared.trouble.send_replace(None);
                     tracing::info!("the journal can be written again");
@@ -603,7 +598,7 @@ impl Writing {
                 Err(error) => {
                     tracing::warn!(%error, next_try_in = ?*pause, "the journal still can't be written");
                     self.shared.trouble.send_replace(Some(error.to_string()));
-                    let mut state = self.shared.lock();
+                    let mut state = self.shared.state.lock();
                     for ask in ends.into_iter().rev() {
                         state.queue.push_front(ask);
                     }
@@ -619,7 +614,7 @@ impl Writing {
     async fn sleep(&self, pause: Duration) -> bool {
         let until = Instant::now() + pause;
         loop {
-            if self.shared.lock().closing {
+            if self.shared.state.lock().closing {
                 return false;
             }
             if timeout_at(until, self.shared.work.notified()).await.is_err() {
@@ -646,7 +641,7 @@ impl Ended {
 impl Drop for Ended {
     fn drop(&mut self) {
         if let Some(shared) = self.0.upgrade() {
-            let mut state = shared.lock();
+            let mut state = shared.state.lock();
             state.ended = true;
             state.closing = true;
             let left: Vec<Ask> = state.queue.drain(..).collect();

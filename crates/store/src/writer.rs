@@ -14,7 +14,7 @@ use embermesh_core::share::{Bound, Holdings};
 use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_host::pace;
 use embermesh_host::supervision::Vital;
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 use crate::awaiting_logs::AwaitingLogs;
 use crate::replica_rows::Choose;
@@ -140,7 +140,7 @@ impl RecordWriter {
         let shared =
             Arc::new(Shared { store, options, state: Mutex::default(), work: Condvar::new(), done: Condvar::new() });
         if options.blocking == Blocking::Inline {
-            shared.lock().ended = true;
+            shared.state.lock().ended = true;
             return Ok(Self { shared, thread: Mutex::default(), awaiting_logs: Arc::default() });
         }
         let mut thread = Thread {
@@ -165,7 +165,7 @@ impl RecordWriter {
         let options = &self.shared.options;
         let record = record.encode();
         let bytes = record.size();
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         if options.blocking == Blocking::Inline {
             match self.shared.store.append_activations(std::slice::from_ref(&record)) {
                 Ok(()) => state.written += 1,
@@ -199,7 +199,7 @@ impl RecordWriter {
 
     /// The record of that activation, written or not. May read the disk: call it where blocking is allowed.
     pub fn get(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
-        let recent = self.shared.lock().find(namespace, id).cloned();
+        let recent = self.shared.state.lock().find(namespace, id).cloned();
         match recent {
             Some(record) => Ok(Some(Arc::new(record.decode()?))),
             None => Ok(self.shared.store.activation(namespace, id)?.map(Arc::new)),
@@ -235,7 +235,13 @@ impl RecordWriter {
 
     /// Why records could lately not be written, synced or removed.
     pub fn trouble(&self) -> Option<String> {
-        self.shared.lock().failure.as_ref().filter(|(at, _)| at.elapsed() < TROUBLE_LASTS).map(|(_, why)| why.clone())
+        self.shared
+            .state
+            .lock()
+            .failure
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < TROUBLE_LASTS)
+            .map(|(_, why)| why.clone())
     }
 
     pub fn store(&self) -> &dyn Store {
@@ -253,17 +259,17 @@ impl RecordWriter {
 
     /// Flushes and stops the thread. Later records are dropped. Returns false on timeout or if the last sync failed.
     pub fn close(&self, deadline: Duration) -> bool {
-        self.shared.lock().closing = true;
+        self.shared.state.lock().closing = true;
         if !self.wait_for(deadline, true, |state, _| state.ended) {
             return false;
         }
         join(&self.thread);
-        let state = self.shared.lock();
+        let state = self.shared.state.lock();
         state.synced == state.entered
     }
 
     pub fn stats(&self) -> WriterStats {
-        let state = self.shared.lock();
+        let state = self.shared.state.lock();
         WriterStats {
             written: state.written,
             dropped: state.dropped,
@@ -280,7 +286,7 @@ impl RecordWriter {
     /// Waits until `reached(state, records entered by now)`. The thread skips the batch delay meanwhile.
     fn wait_for(&self, deadline: Duration, sync: bool, reached: impl Fn(&State, u64) -> bool) -> bool {
         let until = Instant::now() + deadline;
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let target = state.entered;
         while !reached(&state, target) {
             let Some(left) = until.checked_duration_since(Instant::now()).filter(|_| !state.ended) else {
@@ -297,15 +303,8 @@ impl RecordWriter {
 
 impl Drop for RecordWriter {
     fn drop(&mut self) {
-        self.shared.lock().closing = true;
+        self.shared.state.lock().closing = true;
         self.shared.work.notify_one();
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // The state is consistent at every step that could panic.
-        self.state.lock()
     }
 }
 
@@ -385,7 +384,7 @@ impl Thread {
                 }
             }
             pace::run(has_time, || self.sync_when_due());
-            let state = self.shared.lock();
+            let state = self.shared.state.lock();
             let ends = state.closing && state.queue.is_empty();
             drop(state);
             if ends {
@@ -402,7 +401,7 @@ impl Thread {
     /// them, until they are written. Also returns whether the writer keeps up easily.
     fn next_batch(&self) -> (Vec<EncodedRecord>, bool) {
         let options = &self.shared.options;
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let mut since: Option<Instant> = None;
         loop {
             let pending = state.queue.len();
@@ -436,7 +435,7 @@ impl Thread {
             match self.shared.store.append_activations(batch) {
                 Ok(()) => return true,
                 Err(error) => {
-                    if self.shared.lock().note_failure(&error) {
+                    if self.shared.state.lock().note_failure(&error) {
                         tracing::warn!(%error, attempt, records = batch.len(), "activation records can't be written");
                     }
                 }
@@ -450,7 +449,7 @@ impl Thread {
 
     /// Removes the batch from the queue.
     fn settle(&self, batch: &[EncodedRecord], written: bool) {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let count = batch.len() as u64;
         for _ in batch {
             if let Some(record) = state.queue.pop_front() {
@@ -472,7 +471,7 @@ impl Thread {
 
     fn sync_when_due(&mut self) {
         let left = {
-            let mut state = self.shared.lock();
+            let mut state = self.shared.state.lock();
             let asked = state.queue.is_empty() && (state.sync_wanted || state.closing);
             let options = &self.shared.options;
             let due = asked
@@ -490,7 +489,7 @@ impl Thread {
         match self.sync() {
             Ok(()) => {
                 self.forget_unsynced();
-                self.shared.lock().synced = left;
+                self.shared.state.lock().synced = left;
                 // Under load the size limit would be far exceeded by the next regular pruning.
                 self.pruned_at = None;
             }
@@ -499,7 +498,7 @@ impl Thread {
                     true => self.forget_unsynced(),
                     false => 0,
                 };
-                let mut state = self.shared.lock();
+                let mut state = self.shared.state.lock();
                 state.written -= given_up;
                 state.dropped += given_up;
                 if state.note_failure(&error) {
@@ -544,7 +543,7 @@ impl Thread {
             }
             Ok(_) => {}
             Err(error) => {
-                if self.shared.lock().note_failure(&error) {
+                if self.shared.state.lock().note_failure(&error) {
                     tracing::warn!(%error, "old activation records can't be removed");
                 }
             }
@@ -558,7 +557,7 @@ struct Ended(Weak<Shared>);
 impl Drop for Ended {
     fn drop(&mut self) {
         if let Some(shared) = self.0.upgrade() {
-            let mut state = shared.lock();
+            let mut state = shared.state.lock();
             state.ended = true;
             state.closing = true;
             drop(state);

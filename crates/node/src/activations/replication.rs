@@ -35,7 +35,7 @@ use tonic::Status;
 use super::records::Records;
 use crate::config::JournalSection;
 use crate::context::Context;
-use crate::driver::{CoreMutex, Locked};
+use crate::driver::CoreMutex;
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use backup::Copies;
@@ -177,11 +177,11 @@ impl Replication {
 
     /// The activation's entry, unless it was accepted with one copy.
     pub(crate) fn entry(&self, id: ActivationId) -> Option<Arc<ReplicatedEntry>> {
-        self.lock().pending.get(&id).cloned()
+        self.state.lock().pending.get(&id).cloned()
     }
 
     pub(crate) fn figures(&self) -> Figures {
-        let state = self.lock();
+        let state = self.state.lock();
         Figures {
             copies: state.copies.values().map(Copies::len).sum(),
             disputed: state.pending.values().filter(|entry| entry.is_disputed()).count(),
@@ -203,13 +203,9 @@ impl Replication {
     }
 
     async fn until(&self, holds: impl Fn(&State) -> bool) {
-        while !holds(&self.lock()) {
+        while !holds(&self.state.lock()) {
             sleep(LOOK_EVERY).await;
         }
-    }
-
-    fn lock(&self) -> Locked<'_, State> {
-        self.state.lock()
     }
 }
 

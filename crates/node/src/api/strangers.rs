@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -66,7 +66,7 @@ impl Strangers {
     }
 
     pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> Stranger {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.connections >= self.capacity
             && let Some(evicted) = table.remove_greediest()
         {
@@ -83,11 +83,7 @@ impl Strangers {
 
     /// Whether newcomers should wait until evicted connections have closed. Otherwise these would fill the server in a burst.
     pub(super) fn is_making_room(&self) -> bool {
-        self.lock().leaving >= MOST_LEAVING
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock()
+        self.table.lock().leaving >= MOST_LEAVING
     }
 }
 
@@ -125,7 +121,7 @@ impl Stranger {
     pub(super) async fn take_turn(&mut self) {
         let _first_of_source = self.queue.lock().await;
         let _first_of_all = self.all.queue.lock().await;
-        while !self.all.lock().try_charge(Instant::now()) {
+        while !self.all.table.lock().try_charge(Instant::now()) {
             sleep(TURN).await;
         }
         self.is_charged = true;
@@ -134,14 +130,14 @@ impl Stranger {
     /// Gives the last turn back, because it served a user.
     pub(super) fn refund(&mut self) {
         if std::mem::take(&mut self.is_charged) {
-            self.all.lock().paid_at -= TURN;
+            self.all.table.lock().paid_at -= TURN;
         }
     }
 }
 
 impl Drop for Stranger {
     fn drop(&mut self) {
-        let mut table = self.all.lock();
+        let mut table = self.all.table.lock();
         if table.remove(self.source, self.number).is_none() {
             table.leaving -= 1;
         }
@@ -173,7 +169,7 @@ mod tests {
         let all = sources.map(|from| strangers.admit(from.parse().unwrap()));
         assert_eq!(all.each_ref().map(|one| u8::from(one.evicted.is_cancelled())), [1, 0, 1, 1, 0, 0, 0]);
         drop(all);
-        let table = strangers.lock();
+        let table = strangers.table.lock();
         assert_eq!((table.connections, table.sources.len()), (0, 0));
     }
 

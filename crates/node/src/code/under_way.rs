@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::Unavailable;
@@ -18,11 +18,11 @@ type Pending<T> = Shared<oneshot::Receiver<Result<T, Unavailable>>>;
 pub(super) struct UnderWay<K, T>(Arc<Mutex<BTreeMap<K, Pending<T>>>>);
 
 /// Its download is listed until it is dropped.
-struct Listed<K: Ord, T>(UnderWay<K, T>, K);
+struct Listed<K: Ord, T>(Arc<Mutex<BTreeMap<K, Pending<T>>>>, K);
 
 impl<K: Ord + Clone + Send + 'static, T: Clone + Send + Sync + 'static> UnderWay<K, T> {
     pub(super) fn has(&self, key: &K) -> bool {
-        self.lock().contains_key(key)
+        self.0.lock().contains_key(key)
     }
 
     /// Dropping the future does not stop the download.
@@ -34,7 +34,7 @@ impl<K: Ord + Clone + Send + 'static, T: Clone + Send + Sync + 'static> UnderWay
     ) -> Result<T, Unavailable> {
         let (done, own) = oneshot::channel();
         let (is_new, pending) = {
-            let mut all = self.lock();
+            let mut all = self.0.lock();
             let is_new = !all.contains_key(&key);
             if is_new && all.len() >= MOST_WAITING {
                 return Err(Unavailable::Busy);
@@ -42,7 +42,7 @@ impl<K: Ord + Clone + Send + 'static, T: Clone + Send + Sync + 'static> UnderWay
             (is_new, all.entry(key.clone()).or_insert(own.shared()).clone())
         };
         if is_new {
-            let listed = Listed(Self(self.0.clone()), key);
+            let listed = Listed(self.0.clone(), key);
             lifecycle.for_one_call(async move {
                 let outcome = download.await;
                 drop(listed);
@@ -56,10 +56,6 @@ impl<K: Ord + Clone + Send + 'static, T: Clone + Send + Sync + 'static> UnderWay
 impl<K, T> UnderWay<K, T> {
     pub(super) fn new() -> Self {
         Self(Arc::default())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<K, Pending<T>>> {
-        self.0.lock()
     }
 }
 

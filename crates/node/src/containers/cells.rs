@@ -1,6 +1,5 @@
 //! Starts and removes the stem cells that the core asks for.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +7,6 @@ use embermesh_core::output::Removal;
 use embermesh_core::{CellKind, Input};
 use embermesh_engine::{ContainerSpec, Guards, MemoryUse, Runtime};
 use embermesh_types::action::Kind;
-use parking_lot::MutexGuard;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
@@ -82,7 +80,7 @@ impl Containers {
 
     /// Ends the start of this number's cell, if it has one that is starting.
     pub(super) async fn interrupt_cell(&self, number: u64) {
-        let Some(cell) = self.cells().get(&number).cloned() else { return };
+        let Some(cell) = self.cells.lock().get(&number).cloned() else { return };
         // The engine's deadlines bound the start.
         while !cell.is_up.initialized() {
             self.engine.remove(&self.table.id_of(number)).await.ok();
@@ -101,10 +99,6 @@ impl Containers {
                 is_up: SetOnce::new(),
             })
         };
-        self.cells().entry(number).or_insert_with(new).clone()
-    }
-
-    pub(super) fn cells(&self) -> MutexGuard<'_, HashMap<u64, Arc<Cell>>> {
-        self.cells.lock()
+        self.cells.lock().entry(number).or_insert_with(new).clone()
     }
 }

@@ -19,7 +19,7 @@ use embermesh_core::share::Holdings;
 use embermesh_engine::Runtime;
 use embermesh_engine::logs::{END_MARK, LogSink, Stream};
 use embermesh_host::clock::{log_stamp, wall_ms};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -103,12 +103,12 @@ impl LogBook {
 
     /// Keeps the lines of a peer's run until the peer fetches them.
     pub(crate) fn leave(&self, activation: &str, log: &Arc<ContainerLog>, own: Option<u32>) {
-        self.lock().page(activation, log).left = Some((Arc::downgrade(log), own));
+        self.pages.lock().page(activation, log).left = Some((Arc::downgrade(log), own));
     }
 
     /// Removes and returns the lines of a peer's activation.
     pub(crate) async fn fetch(&self, activation: &str) -> Vec<String> {
-        let left = self.lock().by_activation.get_mut(activation).and_then(|page| page.left.take());
+        let left = self.pages.lock().by_activation.get_mut(activation).and_then(|page| page.left.take());
         let Some((log, own)) = left else { return Vec::new() };
         match log.upgrade() {
             Some(log) => log.take(activation, own).await,
@@ -119,7 +119,7 @@ impl LogBook {
 
     /// Copies the next lines of a run that goes on, up to about `MOST_PEEKED_BYTES`.
     pub(crate) fn peek(&self, activation: &str, skip: usize) -> Vec<String> {
-        let (pages, mut bytes) = (self.lock(), 0);
+        let (pages, mut bytes) = (self.pages.lock(), 0);
         let lines = pages.by_activation.get(activation).and_then(|page| page.lines.get(skip..)).unwrap_or_default();
         let fits = |line: &&String| {
             bytes += line.len();
@@ -135,7 +135,7 @@ impl LogBook {
         loop {
             let mut ended = std::pin::pin!(self.ended.notified());
             ended.as_mut().enable();
-            let complete = self.lock().by_activation.get(activation).is_some_and(|page| page.ended >= 2);
+            let complete = self.pages.lock().by_activation.get(activation).is_some_and(|page| page.ended >= 2);
             if complete || tokio::time::timeout_at(deadline, ended).await.is_err() {
                 return;
             }
@@ -143,11 +143,11 @@ impl LogBook {
     }
 
     fn lines(&self, activation: &str, own: Option<u32>) -> Vec<String> {
-        self.lock().remove(activation).unwrap_or_default().into_lines(own)
+        self.pages.lock().remove(activation).unwrap_or_default().into_lines(own)
     }
 
     fn add(&self, activation: &str, line: String, log: &ContainerLog) {
-        let mut pages = self.lock();
+        let mut pages = self.pages.lock();
         let page = pages.page(activation, log);
         if page.bytes + line.len() > log.limit_bytes.load(Ordering::Relaxed) {
             page.cut += 1;
@@ -165,7 +165,7 @@ impl LogBook {
 
     fn end(&self, activation: &str, log: &ContainerLog) {
         let both = {
-            let mut pages = self.lock();
+            let mut pages = self.pages.lock();
             let page = pages.page(activation, log);
             page.ended = page.ended.saturating_add(1);
             page.ended >= 2
@@ -173,10 +173,6 @@ impl LogBook {
         if both {
             self.ended.notify_waiters();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock()
     }
 }
 
@@ -333,7 +329,7 @@ impl ContainerLog {
 
     /// Starts attributing lines to the activation.
     pub(crate) fn run_begins(&self, activation: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.begun = true;
         if self.unmarked == Unmarked::TheRuns {
             state.running = Some(activation.to_owned());
@@ -346,12 +342,12 @@ impl ContainerLog {
 
     /// Notes that a previous incarnation of the agent has used the container.
     pub(crate) fn had_runs(&self) {
-        self.lock().begun = true;
+        self.state.lock().begun = true;
     }
 
     /// Handles a rejected run: the lines collected for it become unattributed.
     pub(crate) fn run_never_began(&self, activation: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.close(activation);
         for line in self.book.lines(activation, None) {
             state.any_runs.push(line);
@@ -360,7 +356,7 @@ impl ContainerLog {
 
     /// Whether a finished run has no lines to collect. If so, any lines that arrive later are unattributed.
     pub(crate) fn was_silent(&self, activation: &str, own: Option<u32>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if own != Some(0) {
             return false;
         }
@@ -375,7 +371,7 @@ impl ContainerLog {
     /// Waits for a finished run's lines, and returns them with the container's own buffered output.
     pub(crate) async fn take(&self, activation: &str, own: Option<u32>) -> Vec<String> {
         self.book.written(activation, own).await;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.close(activation);
         let mut lines = self.book.lines(activation, own);
         lines.extend(state.own.take());
@@ -384,11 +380,7 @@ impl ContainerLog {
 
     /// Removes and returns the container's own buffered output.
     pub(crate) fn take_own(&self) -> Vec<String> {
-        self.lock().own.take().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ContainerState> {
-        self.state.lock()
+        self.state.lock().own.take().collect()
     }
 }
 
@@ -423,7 +415,7 @@ impl LineBuffer {
 impl Drop for ContainerLog {
     /// Logs the remaining lines, since no record can collect them any more.
     fn drop(&mut self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let ContainerState { own, any_runs, .. } = &mut *state;
         let left: Vec<String> = own.take().chain(any_runs.take()).collect();
         let skipped = left.len().saturating_sub(MOST_LOGGED);
@@ -444,7 +436,7 @@ impl LogSink for ContainerLog {
             Stream::Stderr => "stderr",
         };
         let stamp = log_stamp(wall_ms());
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // Third-party images write an end mark without an activation id.
         if activation.is_none() && text == END_MARK {
             return state.running.iter().for_each(|running| self.book.end(running, self));
@@ -467,7 +459,7 @@ impl LogSink for ContainerLog {
     }
 
     fn end(&self, _: Stream, activation: &str) {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.ran.iter().rev().any(|ran| ran == activation) {
             self.book.end(activation, self);
         }

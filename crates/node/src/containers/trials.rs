@@ -8,7 +8,7 @@ use embermesh_core::output::TrialLapse;
 use embermesh_core::{ActionId, ActionSpec, Input, Revision};
 use embermesh_http::exec::Command;
 use embermesh_proto::v1::TrialReply;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Containers;
@@ -169,7 +169,7 @@ impl Trials {
     pub(crate) fn runs_release(&self, service: &ActionId) -> bool {
         let is_unfinished = |trial: &Trial| trial.release.as_ref().is_some_and(|release| release.stage != Stage::Done);
         let is_its = |trial: &Trial| trial.entry.namespace == service.namespace() && trial.entry.name == service.name();
-        self.lock().values().any(|trial| is_its(trial) && is_unfinished(trial))
+        self.by_id.lock().values().any(|trial| is_its(trial) && is_unfinished(trial))
     }
 
     /// Whether a new revision of the service is on trial here, or waits for its publication.
@@ -180,7 +180,7 @@ impl Trials {
         // The core holds a trial for a while after its publication.
         let is_over =
             |trial: &Trial| trial.verdict.is_none() && Some(Revision::from(&trial.entry.revision)) <= published;
-        self.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
+        self.by_id.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
     }
 
     pub(crate) fn note_passed(&self, trial: &ActionId) {
@@ -193,7 +193,7 @@ impl Trials {
     }
 
     pub(crate) fn note_ended(&self, trial: &ActionId) {
-        let ended = self.lock().remove(trial);
+        let ended = self.by_id.lock().remove(trial);
         if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
             // Any step may end a trial, so its task takes no lock of the registry.
             let actions = self.actions.clone();
@@ -206,7 +206,7 @@ impl Trials {
     }
 
     pub(crate) fn has(&self, trial: &ActionId) -> bool {
-        self.lock().contains_key(trial)
+        self.by_id.lock().contains_key(trial)
     }
 
     pub(crate) fn has_revision(&self, entry: &Action) -> bool {
@@ -215,11 +215,11 @@ impl Trials {
 
     /// Returns the revision for a container that begins to start.
     pub(super) fn start(&self, trial: &ActionId) -> Option<Arc<Action>> {
-        self.lock().get(trial).map(|trial| trial.entry.clone())
+        self.by_id.lock().get(trial).map(|trial| trial.entry.clone())
     }
 
     pub(super) fn one_off(&self, trial: &ActionId) -> Option<Command> {
-        self.lock().get(trial)?.one_off.clone()
+        self.by_id.lock().get(trial)?.one_off.clone()
     }
 
     /// The command that the trial's next container is for, unless that gets the server.
@@ -249,7 +249,7 @@ impl Trials {
 
     /// Does nothing for a trial that has no release command, or has its verdict.
     pub(crate) fn keep_turn(&self, trial: &ActionId, turn: &Turn) {
-        if let Some(Trial { release: Some(release), verdict: Some(_), .. }) = self.lock().get_mut(trial) {
+        if let Some(Trial { release: Some(release), verdict: Some(_), .. }) = self.by_id.lock().get_mut(trial) {
             release.turn = Some(turn.clone());
         }
     }
@@ -259,13 +259,13 @@ impl Trials {
     }
 
     fn with_release<T>(&self, trial: &ActionId, work: impl FnOnce(&mut Release) -> T) -> Option<T> {
-        self.lock().get_mut(trial)?.release.as_mut().map(work)
+        self.by_id.lock().get_mut(trial)?.release.as_mut().map(work)
     }
 
     /// Those of the code on trial, which this node's registry may not know.
     pub(super) fn hashes(&self) -> Vec<String> {
         let mut hashes = Vec::new();
-        for Trial { entry, .. } in self.lock().values() {
+        for Trial { entry, .. } in self.by_id.lock().values() {
             hashes.extend(entry.code().map(|code| code.hash.clone()));
             hashes.extend(entry.bundles().map(|bundle| bundle.hash.clone()));
         }
@@ -273,13 +273,13 @@ impl Trials {
     }
 
     pub(super) fn note_failure(&self, trial: &ActionId, container: u64, verdict: Verdict) {
-        if let Some(trial) = self.lock().get_mut(trial) {
+        if let Some(trial) = self.by_id.lock().get_mut(trial) {
             trial.failures.insert(container, verdict);
         }
     }
 
     pub(super) fn take_failure(&self, trial: &ActionId, container: u64) -> Option<Verdict> {
-        self.lock().get_mut(trial)?.failures.remove(&container)
+        self.by_id.lock().get_mut(trial)?.failures.remove(&container)
     }
 
     /// No release command begins afterwards. If one has, no other node may try.
@@ -296,7 +296,7 @@ impl Trials {
     /// Only the first verdict counts.
     fn answer(&self, trial: &ActionId, verdict: Verdict) {
         let verdict = self.conclude(trial, verdict);
-        if let Some(waiting) = self.lock().get_mut(trial).and_then(|trial| trial.verdict.take()) {
+        if let Some(waiting) = self.by_id.lock().get_mut(trial).and_then(|trial| trial.verdict.take()) {
             waiting.send(verdict).ok();
         }
     }
@@ -308,7 +308,7 @@ impl Trials {
         one_off: Option<Command>,
         release: Option<Release>,
     ) -> Result<oneshot::Receiver<Verdict>, String> {
-        let mut trials = self.lock();
+        let mut trials = self.by_id.lock();
         let waiting =
             trials.values().filter(|other| other.entry.namespace == entry.namespace && other.verdict.is_some());
         if waiting.count() >= MOST_WAITING || trials.contains_key(trial) {
@@ -318,10 +318,6 @@ impl Trials {
         trials
             .insert(trial.clone(), Trial { entry, one_off, release, verdict: Some(sender), failures: HashMap::new() });
         Ok(receiver)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<ActionId, Trial>> {
-        self.by_id.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_engine::service::{Body, BodyError};
 use hyper::body::{Frame, SizeHint};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::security::api_keys::Session;
@@ -53,24 +53,24 @@ impl Activity {
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Exchange {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.open, state.since, state.is_used) = (state.open + 1, Instant::now(), true);
         Exchange(self.clone())
     }
 
     pub(super) fn is_used(&self) -> bool {
-        self.lock().is_used
+        self.state.lock().is_used
     }
 
     /// Whether an orderly close would make a broken body look whole.
     pub(super) fn needs_reset(&self) -> bool {
-        self.lock().needs_reset
+        self.state.lock().needs_reset
     }
 
     /// Waits until the next head is overdue, or all open exchanges are older than `longest`.
     pub(super) async fn gone_quiet(&self, longest: Duration) {
         loop {
-            let state = *self.lock();
+            let state = *self.state.lock();
             let patience = match state {
                 State { is_used: false, .. } => FIRST_HEAD,
                 State { open: 0, .. } => IDLE,
@@ -82,23 +82,19 @@ impl Activity {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
 }
 
 impl Exchange {
     /// `ends_by_close` says that the body has neither a length nor chunks, as in HTTP/1.0.
     pub(super) fn until_end_of(self, body: Body, ends_by_close: bool) -> Tracked {
-        self.0.lock().needs_reset = ends_by_close;
+        self.0.state.lock().needs_reset = ends_by_close;
         Tracked { body, exchange: self }
     }
 }
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let mut state = self.0.lock();
+        let mut state = self.0.state.lock();
         (state.open, state.since) = (state.open - 1, Instant::now());
     }
 }
@@ -110,7 +106,7 @@ impl hyper::body::Body for Tracked {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if frame.as_ref().is_none_or(|frame| frame.as_ref().is_ok_and(|it| it.is_trailers() || self.is_end_stream())) {
-            self.exchange.0.lock().needs_reset = false;
+            self.exchange.0.state.lock().needs_reset = false;
         }
         Poll::Ready(frame)
     }

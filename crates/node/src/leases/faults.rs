@@ -8,7 +8,7 @@ use embermesh_core::history::Fact;
 use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Message, MessageFault, Mishap};
 use futures::future::{BoxFuture, FutureExt as _};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -64,7 +64,7 @@ impl MessageFaults {
     }
 
     pub(crate) fn set(&self, faults: Vec<MessageFault>) {
-        let mut table = self.table();
+        let mut table = self.0.lock();
         let entry = |fault: MessageFault| match table.faults.iter().find(|old| old.fault == fault) {
             Some(old) => old.clone(),
             None => Entry { fault, free_at: Instant::now(), has_hit: false },
@@ -73,16 +73,16 @@ impl MessageFaults {
     }
 
     pub(crate) fn all(&self) -> Vec<MessageFault> {
-        self.table().faults.iter().map(|entry| entry.fault.clone()).collect()
+        self.0.lock().faults.iter().map(|entry| entry.fault.clone()).collect()
     }
 
     /// The faults that have hit no message yet.
     pub(crate) fn idle(&self) -> Vec<MessageFault> {
-        self.table().faults.iter().filter(|entry| !entry.has_hit).map(|entry| entry.fault.clone()).collect()
+        self.0.lock().faults.iter().filter(|entry| !entry.has_hit).map(|entry| entry.fault.clone()).collect()
     }
 
     fn fate(&self, message: Message, to: &NodeId, bytes: usize) -> Fate {
-        let (Table { faults, rng, places }, mut fate) = (&mut *self.table(), Fate::default());
+        let (Table { faults, rng, places }, mut fate) = (&mut *self.0.lock(), Fate::default());
         for Entry { fault, free_at, has_hit } in faults {
             let applies = fault.message == message && fault.peer == to.as_str();
             if !applies || fate.is_lost || rng.fraction() >= fault.share {
@@ -119,10 +119,6 @@ impl MessageFaults {
             fate.place = Some(Arc::new(place));
         }
         fate
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use embermesh_core::RunId;
 use embermesh_proto::v1::RunReply;
 use foldhash::fast::FixedState;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -48,12 +48,12 @@ pub(super) struct Running<'r> {
 
 impl RunsForPeers {
     pub(super) fn begin(&self, run: RunId, tick: Option<Digits>) -> Running<'_> {
-        self.lock().running.insert(run, Open { channel: None, tick });
+        self.0.lock().running.insert(run, Open { channel: None, tick });
         Running { runs: self, run }
     }
 
     pub(super) fn has_run_of(&self, tick: &str) -> bool {
-        self.lock().running.values().any(|open| open.tick.is_some_and(|digits| digits == tick.as_bytes()))
+        self.0.lock().running.values().any(|open| open.tick.is_some_and(|digits| digits == tick.as_bytes()))
     }
 
     /// The reply to a run that another copy of the request has started, or is about to start.
@@ -69,23 +69,19 @@ impl RunsForPeers {
     }
 
     fn subscribe(&self, run: RunId) -> Option<watch::Receiver<Option<RunReply>>> {
-        let mut runs = self.lock();
+        let mut runs = self.0.lock();
         if let Some(Open { channel, .. }) = runs.running.get_mut(&run) {
             return Some(channel.get_or_insert_default().subscribe());
         }
         let (_, reply, _) = runs.ended.iter().rfind(|(ended, ..)| *ended == run)?;
         Some(watch::channel(Some(reply.clone())).1)
     }
-
-    fn lock(&self) -> MutexGuard<'_, Runs> {
-        self.0.lock()
-    }
 }
 
 impl Running<'_> {
     /// Gives the reply, whose result has `bytes`, to present and future duplicates.
     pub(super) fn end(self, reply: &RunReply, bytes: usize) {
-        let mut runs = self.runs.lock();
+        let mut runs = self.runs.0.lock();
         if let Some(Open { channel: Some(channel), .. }) = runs.running.remove(&self.run) {
             channel.send_replace(Some(reply.clone()));
         }
@@ -101,7 +97,7 @@ impl Running<'_> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.runs.lock().running.remove(&self.run);
+        self.runs.0.lock().running.remove(&self.run);
     }
 }
 
@@ -141,7 +137,7 @@ mod tests {
         assert!(poll!(&mut duplicate).is_pending());
         drop(running);
         assert_eq!(duplicate.await, Err(Code::Aborted));
-        assert!(runs.lock().running.is_empty());
+        assert!(runs.0.lock().running.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

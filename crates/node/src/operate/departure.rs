@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{Operations, OperatorError};
@@ -32,7 +32,7 @@ enum State {
 
 impl Departure {
     pub(super) fn begin(&self, operations: &Arc<Operations>, force: bool) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         operations.journal.promise_no_more();
         if force {
             *state = State::Going { by_force: true };
@@ -49,7 +49,7 @@ impl Departure {
     }
 
     fn finish(&self, operations: &Operations, attempt: &CancellationToken, prepared: Result<(), String>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if attempt.is_cancelled() || matches!(*state, State::Going { .. }) {
             return;
         }
@@ -68,7 +68,7 @@ impl Departure {
 
     /// Ends a drain, and a leave that is still being prepared.
     pub(super) fn cancel(&self, operations: &Operations) -> Result<(), OperatorError> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if matches!(*state, State::Going { .. }) || operations.context.lifecycle().is_stopping() {
             let id = operations.context.id();
             return Err(OperatorError::Conflict(format!(
@@ -87,19 +87,15 @@ impl Departure {
     }
 
     pub(super) fn is_by_force(&self) -> bool {
-        matches!(*self.lock(), State::Going { by_force: true })
+        matches!(*self.0.lock(), State::Going { by_force: true })
     }
 
     /// Why the last leave was given up.
     pub(crate) fn failure(&self) -> Option<String> {
-        match &*self.lock() {
+        match &*self.0.lock() {
             State::Failed(reason) => Some(reason.clone()),
             _ => None,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
     }
 }
 

@@ -24,7 +24,7 @@ use embermesh_gossip::Datagrams;
 use embermesh_host::clock::Clock;
 use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Direction, Halt};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::leases::faults::MessageFaults;
@@ -101,9 +101,9 @@ impl Faults {
     /// Replaces the link's faults. The default value restores the link.
     pub(crate) fn set_link(&self, peer: SocketAddr, fault: LinkFault) {
         if fault == LinkFault::default() {
-            self.links().remove(&peer);
+            self.links.lock().remove(&peer);
         } else {
-            self.links().insert(peer, fault);
+            self.links.lock().insert(peer, fault);
         }
     }
 
@@ -121,7 +121,7 @@ impl Faults {
 
     /// Clears all faults, including the clock's drift.
     pub(crate) fn heal(&self) {
-        self.links().clear();
+        self.links.lock().clear();
         self.messages.set(Vec::new());
         self.set_traps(Vec::new());
         self.servers.lock().set(Vec::new());
@@ -132,7 +132,7 @@ impl Faults {
     }
 
     pub(crate) fn link_faults(&self) -> BTreeMap<SocketAddr, LinkFault> {
-        self.links().clone()
+        self.links.lock().clone()
     }
 
     pub(crate) fn drift_ppm(&self) -> i64 {
@@ -151,7 +151,7 @@ impl Faults {
         if self.sprung().is_some_and(|trap| trap.then == Halt::Cut) {
             return Direction { cut: true, ..Direction::default() };
         }
-        let link = self.links().get(&peer).copied().unwrap_or_default();
+        let link = self.links.lock().get(&peer).copied().unwrap_or_default();
         match way {
             Way::Send => link.send,
             Way::Receive => link.receive,
@@ -172,10 +172,6 @@ impl Faults {
 
     fn happens(&self, share: f64) -> bool {
         share > 0.0 && self.rng.lock().fraction() < share
-    }
-
-    fn links(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, LinkFault>> {
-        self.links.lock()
     }
 }
 

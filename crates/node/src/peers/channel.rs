@@ -22,7 +22,7 @@ use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -137,7 +137,7 @@ impl Channel {
 
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let open = matches!(*self.0.lock(), Link::Open(_));
+        let open = matches!(*self.0.link.lock(), Link::Open(_));
         f.debug_struct("Channel").field("to", &self.0.to).field("open", &open).finish()
     }
 }
@@ -197,7 +197,7 @@ impl Shared {
     /// Returns the connection, and whether it was newly opened.
     async fn connection(self: &Arc<Self>) -> Result<(Open, bool), CallError> {
         let mut connected = {
-            let mut link = self.lock();
+            let mut link = self.link.lock();
             match &*link {
                 Link::Open(open) => return Ok((open.clone(), false)),
                 Link::Connecting(connected) => connected.clone(),
@@ -240,12 +240,12 @@ impl Shared {
         let connected = connected.unwrap_or_else(|_| Err(format!("it does not answer within {CONNECT:?}")));
         let outcome = match connected {
             Ok((open, connection)) => {
-                *self.lock() = Link::Open(open.clone());
+                *self.link.lock() = Link::Open(open.clone());
                 tokio::spawn(drive(connection, open.heard.clone(), self.settings.ping_patience, Arc::downgrade(&self)));
                 Ok(open)
             }
             Err(why) => {
-                *self.lock() = Link::None;
+                *self.link.lock() = Link::None;
                 Err(why.into())
             }
         };
@@ -254,7 +254,7 @@ impl Shared {
 
     /// Discards the connection that `heard` identifies, if it is still the current one.
     fn forget(&self, heard: &Arc<Heard>) {
-        let mut link = self.lock();
+        let mut link = self.link.lock();
         if matches!(&*link, Link::Open(open) if Arc::ptr_eq(&open.heard, heard)) {
             *link = Link::None;
         }
@@ -262,10 +262,6 @@ impl Shared {
 
     fn not_sent(&self, why: &dyn fmt::Display) -> CallError {
         CallError::NotSent { to: self.to, why: why.to_string() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Link> {
-        self.link.lock()
     }
 }
 

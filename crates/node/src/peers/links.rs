@@ -12,7 +12,7 @@ use embermesh_core::NodeId;
 use embermesh_gossip::Gossip;
 use embermesh_types::mesh_api::Problem;
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::table::{Finding, Table, Target};
@@ -29,19 +29,15 @@ impl Links {
     }
 
     pub(super) fn period(&self) -> Duration {
-        self.lock().period
+        self.0.lock().period
     }
 
     pub(super) fn probed_by(&self, peer: NodeId, address: SocketAddr, misses_gossip: bool) {
-        self.lock().probed_by(peer, address, misses_gossip, Instant::now());
+        self.0.lock().probed_by(peer, address, misses_gossip, Instant::now());
     }
 
     pub(super) fn misses_gossip_of(&self, address: SocketAddr) -> bool {
-        self.lock().confirmed(address) == Some(&Finding::NoUdp)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock()
+        self.0.lock().confirmed(address) == Some(&Finding::NoUdp)
     }
 }
 
@@ -55,7 +51,7 @@ impl Membership {
             mend: "check the name".to_owned(),
         });
         let ailments = self.ailments().into_iter().map(|(_, ailment)| ailment.problem).take(MOST_PROBLEMS);
-        unresolved.chain(ailments).chain(self.links().lock().problems()).collect()
+        unresolved.chain(ailments).chain(self.links().0.lock().problems()).collect()
     }
 }
 
@@ -69,10 +65,10 @@ async fn probe_periodically(membership: Arc<Membership>) {
     let period = membership.links().period();
     loop {
         let targets = targets(membership);
-        let due = membership.links().lock().due(targets, Instant::now());
+        let due = membership.links().0.lock().due(targets, Instant::now());
         join_all(due.into_iter().map(|(address, target)| async move {
             let finding = examine(membership, address, &target).await;
-            membership.links().lock().record(address, finding, Instant::now());
+            membership.links().0.lock().record(address, finding, Instant::now());
         }))
         .await;
         let problems = membership.problems();

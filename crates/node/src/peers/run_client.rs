@@ -16,7 +16,7 @@ use embermesh_http::multiplex::{self, Caller, MAX_RUN_BYTES, Sent};
 use embermesh_http::{Headers, client};
 use embermesh_proto::v1;
 use http::HeaderValue;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, timeout};
 
@@ -74,7 +74,7 @@ impl RunClient {
         if activation.body.len() > MAX_RUN_BYTES {
             return None;
         }
-        let Frames { caller, encoder, last_offer } = &mut *self.frames();
+        let Frames { caller, encoder, last_offer } = &mut *self.frames.lock();
         let sent = caller.as_ref().and_then(|caller| caller.send(encoder.encode(run, activation)).ok());
         if sent.is_none()
             && caller.as_ref().is_none_or(Caller::is_broken)
@@ -88,7 +88,7 @@ impl RunClient {
 
     async fn connect(self: Arc<Self>) {
         match timeout(OFFER_TIMEOUT, self.offer()).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(caller) => self.frames().caller = Some(caller),
+            Ok(caller) => self.frames.lock().caller = Some(caller),
             Err(error) => tracing::debug!(owner = %self.owner, %error, "runs to a peer are not multiplexed"),
         }
     }
@@ -104,10 +104,6 @@ impl RunClient {
             return Err(format!("{}: {}", response.status, String::from_utf8_lossy(&response.body)).into());
         }
         Ok(Caller::to_peer(connection, MAX_ANSWER_BYTES))
-    }
-
-    fn frames(&self) -> MutexGuard<'_, Frames> {
-        self.frames.lock()
     }
 }
 

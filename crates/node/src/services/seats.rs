@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use embermesh_core::service;
 use nix::sys::resource::{Resource, getrlimit};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 const MOST_CONNECTIONS: u64 = 16_384;
 
@@ -30,16 +30,12 @@ impl Seats {
     }
 
     pub(crate) fn take(&self, namespace: &str) -> Option<Seat> {
-        self.lock().take(namespace).then(|| Seat { seats: self.clone(), namespace: namespace.to_owned() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, service::Seats> {
-        self.0.lock()
+        self.0.lock().take(namespace).then(|| Seat { seats: self.clone(), namespace: namespace.to_owned() })
     }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.seats.lock().give_back(&self.namespace);
+        self.seats.0.lock().give_back(&self.namespace);
     }
 }

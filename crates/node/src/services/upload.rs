@@ -9,7 +9,7 @@ use bytes::Bytes;
 use embermesh_engine::service::{Body, BodyError};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Frame, SizeHint};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -76,7 +76,7 @@ impl Upload {
 
     /// Whether another attempt would still get all of it.
     pub(super) fn is_intact(&self) -> bool {
-        !matches!(self, Self::Streamed(source) if source.lock().reader.is_some())
+        !matches!(self, Self::Streamed(source) if source.state.lock().reader.is_some())
     }
 
     /// Returns once, when a streamed body is first read.
@@ -90,22 +90,16 @@ impl Upload {
     /// Set if the caller's side has broken the body.
     pub(super) fn failure(&self) -> Option<Error> {
         let Self::Streamed(source) = self else { return None };
-        source.lock().failure.clone().map(Error::BrokenBody)
+        source.state.lock().failure.clone().map(Error::BrokenBody)
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
         if let Self::Streamed(source) = self {
-            let State { reader, .. } = std::mem::take(&mut *source.lock());
+            let State { reader, .. } = std::mem::take(&mut *source.state.lock());
             reader.into_iter().for_each(Waker::wake);
         }
-    }
-}
-
-impl Source {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
@@ -119,7 +113,7 @@ impl hyper::body::Body for Lent {
     type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        let State { body: Some(body), reader, failure } = &mut *self.source.lock() else {
+        let State { body: Some(body), reader, failure } = &mut *self.source.state.lock() else {
             return Poll::Ready(Some(Err("the request is over".into())));
         };
         if reader.replace(context.waker().clone()).is_none() {
@@ -134,10 +128,10 @@ impl hyper::body::Body for Lent {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.source.lock().body.as_ref().is_some_and(Body::is_end_stream)
+        self.source.state.lock().body.as_ref().is_some_and(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.source.lock().body.as_ref().map(Body::size_hint).unwrap_or_default()
+        self.source.state.lock().body.as_ref().map(Body::size_hint).unwrap_or_default()
     }
 }

@@ -268,7 +268,7 @@ fn memory_holds_a_bounded_number_of_recent_records() {
         writer.record(&record("guest", "hello", number, 1_000));
     }
     assert!(writer.flush(DEADLINE));
-    let state = writer.shared.lock();
+    let state = writer.shared.state.lock();
     assert_eq!(state.recent.len(), 5);
     let bytes: usize = state.recent.iter().map(EncodedRecord::size).sum();
     assert_eq!(state.recent_bytes, bytes);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex};
 
 /// Dropping the relay stops it.
 #[derive(Debug)]
@@ -52,25 +52,25 @@ impl Relay {
 
     /// Imitates a hanging engine: connections are accepted and stay open, but no byte passes.
     pub fn stall(&self) {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         if !state.stalled {
             (state.stalled, state.held_bytes) = (true, 0);
         }
     }
 
     pub fn resume(&self) {
-        self.shared.state().stalled = false;
+        self.shared.state.lock().stalled = false;
         self.shared.resumed.notify_all();
     }
 
     /// The bytes that had to wait during the latest stall.
     pub fn held_bytes(&self) -> u64 {
-        self.shared.state().held_bytes
+        self.shared.state.lock().held_bytes
     }
 
     /// Delays each chunk from now on.
     pub fn slow_down(&self, delay: Duration) {
-        self.shared.state().delay = delay;
+        self.shared.state.lock().delay = delay;
     }
 
     /// Imitates an engine that exits: all connections break and the socket disappears. Returns the socket's path.
@@ -81,7 +81,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        let mut state = self.shared.state();
+        let mut state = self.shared.state.lock();
         state.stopped = true;
         for socket in state.connections.values().flat_map(|sockets| sockets.iter()) {
             socket.shutdown(Shutdown::Both).ok();
@@ -98,7 +98,7 @@ impl Shared {
     fn serve(self: Arc<Self>, listener: &UnixListener, engine: &Path) {
         for (n, client) in (0..).zip(listener.incoming().map_while(Result::ok)) {
             let upstream = UnixStream::connect(engine);
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.stopped {
                 return;
             }
@@ -112,7 +112,7 @@ impl Shared {
                     scope.spawn(|| shared.copy(upstream, client));
                     shared.copy(client, upstream);
                 });
-                shared.state().connections.remove(&n);
+                shared.state.lock().connections.remove(&n);
             });
         }
     }
@@ -131,16 +131,12 @@ impl Shared {
 
     /// Blocks until a chunk of this size may pass.
     fn hold_back(&self, bytes: usize) {
-        let delay = self.state().delay;
+        let delay = self.state.lock().delay;
         thread::sleep(delay);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.stalled {
             state.held_bytes += bytes as u64;
         }
         self.resumed.wait_while(&mut state, |state| state.stalled);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }

@@ -38,7 +38,7 @@ impl Registry {
 
     /// The hashes of the entries without a valid signature, tombstones included. Blocks.
     pub(crate) fn unsigned_hashes(&self, membership: &Membership) -> Vec<String> {
-        let all = Vec::from_iter(self.read().all().map(|entity| entity.stored.clone()));
+        let all = Vec::from_iter(self.known.read().all().map(|entity| entity.stored.clone()));
         all.iter().filter(|entry| !is_signed(entry, membership)).filter_map(|entry| hash(entry)).collect()
     }
 }

@@ -13,7 +13,7 @@ use crate::code::bundles::BundleUse;
 impl Registry {
     /// The bundles of all actions, their earlier revisions and their drafts.
     pub(crate) fn bundles_in_use(&self) -> BTreeMap<BundleId, BundleUse> {
-        let (known, mut all) = (self.read(), BTreeMap::new());
+        let (known, mut all) = (self.known.read(), BTreeMap::new());
         let drafts = Vec::from_iter(known.drafts.iter().filter_map(Weak::upgrade));
         let published = known.all().filter_map(Action::of).map(|action| (action, true));
         for (action, is_published) in published.chain(drafts.iter().map(|draft| (draft, false))) {
@@ -28,6 +28,6 @@ impl Registry {
     }
 
     pub(crate) fn allowed_code_bytes(&self, namespace: &str) -> Option<u64> {
-        Some(self.limits_of(namespace).get(Limit::Code)?.max(self.read().totals(namespace).code_bytes))
+        Some(self.limits_of(namespace).get(Limit::Code)?.max(self.known.read().totals(namespace).code_bytes))
     }
 }

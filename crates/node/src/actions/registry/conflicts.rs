@@ -62,7 +62,7 @@ impl Conflicts {
 impl Registry {
     /// Describes each lost change until its entity is changed again, or for a day from the first time.
     pub(crate) fn lost_changes(&self, now_ms: u64) -> Vec<String> {
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         let Conflicts(mut open) = std::mem::take(&mut known.conflicts);
         open.retain_mut(|Conflict { entity, winner, first_reported_ms, .. }| {
             known.get(&entity.namespace, &entity.name).is_some_and(|now| now.revision == *winner)
@@ -75,7 +75,7 @@ impl Registry {
 
     /// Notes in a new revision what its author has seen.
     pub(super) fn descended(&self, mut entry: StoredEntry, before: Option<&Entity>) -> StoredEntry {
-        let seen = before.map_or_else(|| Ancestry::unknown_to(self.read().forgotten_counter), ancestry);
+        let seen = before.map_or_else(|| Ancestry::unknown_to(self.known.read().forgotten_counter), ancestry);
         let ancestry = seen.then(&Revision::from(&entry.revision));
         set_field(&mut entry, ANCESTRY, ancestry);
         entry

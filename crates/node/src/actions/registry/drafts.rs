@@ -41,7 +41,7 @@ impl Registry {
         let _serial = self.serialise();
         let base = self.get_any(namespace, name);
         let entry = self.changed((namespace, name), base.as_ref(), change, now_ms)?.typed::<Action>()?;
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         known.drafted.push_front((EntityName::new(namespace, name), entry.revision.counter));
         known.drafted.truncate(MOST_REMEMBERED);
         known.drafts.retain(|draft| draft.strong_count() > 0);

@@ -120,29 +120,29 @@ impl Action {
 impl Registry {
     /// `host` is in lower case, and has no port.
     pub(crate) fn service_at(&self, host: &str) -> Option<Arc<Action>> {
-        let known = self.read();
+        let known = self.known.read();
         let granted =
             known.hosts.services.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
         granted.min_by_key(|action| (&action.namespace, &action.name)).cloned()
     }
 
     pub(crate) fn internal_names(&self, namespace: &str) -> Names {
-        let known = self.read();
+        let known = self.known.read();
         let services = known.hosts.internal.get(namespace).into_iter().flatten();
         services.filter_map(|(address, service)| Some((*address, service.internal_host()?))).collect()
     }
 
     pub(crate) fn changes_of_internal_names(&self) -> watch::Receiver<()> {
-        self.read().hosts.internal_changes.subscribe()
+        self.known.read().hosts.internal_changes.subscribe()
     }
 
     pub(crate) fn tcp_service_at(&self, namespace: &str, address: Ipv4Addr) -> Option<Arc<Action>> {
-        self.read().hosts.internal.get(namespace)?.get(&address).cloned()
+        self.known.read().hosts.internal.get(namespace)?.get(&address).cloned()
     }
 
     /// The service that each host leads to.
     pub(crate) fn served_hosts(&self) -> BTreeMap<String, Arc<Action>> {
-        let hosts = Vec::from_iter(self.read().hosts.services.keys().cloned());
+        let hosts = Vec::from_iter(self.known.read().hosts.services.keys().cloned());
         hosts.into_iter().filter_map(|host| self.service_at(&host).map(|service| (host, service))).collect()
     }
 
@@ -158,7 +158,7 @@ impl Registry {
 
     /// A warning that names the hosts which the namespace's services declare outside its domains.
     pub(crate) fn lost_hosts(&self, namespace: &str) -> Option<String> {
-        let known = self.read();
+        let known = self.known.read();
         let mut lost = Vec::new();
         for action in known.live::<Action>(namespace) {
             let hosts = action.declared_hosts().iter().filter(|host| self.check_domain(&known, action, host).is_err());
@@ -169,7 +169,7 @@ impl Registry {
     }
 
     pub(crate) fn check_granted(&self, action: &Action, host: &str) -> Result<(), RegistryError> {
-        self.check_domain(&self.read(), action, host)
+        self.check_domain(&self.known.read(), action, host)
     }
 
     pub(crate) fn check_free(&self, action: &Action, host: &str) -> Result<(), RegistryError> {

@@ -19,7 +19,7 @@ impl Registry {
             Entity::Limits(limits) => (!limits.set.is_empty()).then_some(5),
             Entity::Secret(_) | Entity::Deleted(_) => None,
         };
-        let mut all = Vec::from_iter(self.read().all().filter(|entity| rank(entity).is_some()).cloned());
+        let mut all = Vec::from_iter(self.known.read().all().filter(|entity| rank(entity).is_some()).cloned());
         all.sort_unstable_by(|a, b| (rank(a), &a.namespace, &a.name).cmp(&(rank(b), &b.namespace, &b.name)));
         let (mut seen, mut ordered) = (BTreeSet::new(), Vec::new());
         for entity in all {

@@ -12,7 +12,7 @@ use embermesh_core::{Epoch, revisions};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{Store, StoreError, StoredEntry};
 use embermesh_types::name;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::config::{Ceilings, LimitsSection};
 use crate::security::trust::Keyring;
@@ -157,13 +157,13 @@ impl Registry {
 
     /// The entry of any collection, unless it is deleted.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Entity> {
-        let stored = self.read().get(namespace, name).filter(|entry| !entry.is_deleted()).cloned();
+        let stored = self.known.read().get(namespace, name).filter(|entry| !entry.is_deleted()).cloned();
         stored.or_else(|| self.built_in(namespace).find(|entry| entry.name == name))
     }
 
     /// The entity or its tombstone.
     pub fn get_any(&self, namespace: &str, name: &str) -> Option<Entity> {
-        self.read().get(namespace, name).cloned()
+        self.known.read().get(namespace, name).cloned()
     }
 
     /// The live entity, which has to be of that type.
@@ -183,12 +183,13 @@ impl Registry {
 
     /// The rules that name a trigger, active or not.
     pub(crate) fn rules_of(&self, namespace: &str, trigger: &str) -> Vec<Arc<Rule>> {
-        self.read().rules_of(namespace, trigger).cloned().collect()
+        self.known.read().rules_of(namespace, trigger).cloned().collect()
     }
 
     /// The chosen entities of one type in all namespaces, by name.
     pub fn all<T: Collected>(&self, wanted: impl Fn(&T) -> bool) -> Vec<Arc<T>> {
-        let mut all = Vec::from_iter(self.read().all().filter_map(T::of).filter(|entity| wanted(entity)).cloned());
+        let mut all =
+            Vec::from_iter(self.known.read().all().filter_map(T::of).filter(|entity| wanted(entity)).cloned());
         all.sort_unstable_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         all
     }
@@ -199,16 +200,16 @@ impl Registry {
     }
 
     pub fn count(&self, namespace: &str) -> usize {
-        self.read().live::<Action>(namespace).count()
+        self.known.read().live::<Action>(namespace).count()
     }
 
     /// Actions in all namespaces, deleted ones not counted.
     pub fn total(&self) -> usize {
-        self.read().live
+        self.known.read().live
     }
 
     pub(crate) fn total_schedules(&self) -> usize {
-        self.read().schedules
+        self.known.read().schedules
     }
 
     /// Makes a new entity. Blocks.
@@ -311,7 +312,7 @@ impl Registry {
 
         // Validate before taking the lock, which every invocation needs briefly.
         let checked: Vec<_> = entries.into_iter().map(|entry| self.accepted(entry)).collect();
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         for entry in checked {
             let entry = match entry {
                 Ok(entry) => entry,
@@ -349,7 +350,7 @@ impl Registry {
 
     /// Whether any entries from peers are not on disk yet.
     pub fn has_unstored(&self) -> bool {
-        !self.read().unstored.is_empty()
+        !self.known.read().unstored.is_empty()
     }
 
     /// Persists the entries merged from peers, and removes forgotten tombstones from the store. After an error both stay
@@ -357,7 +358,7 @@ impl Registry {
     pub fn store_merged(&self) -> Result<(), StoreError> {
         let _serial = self.serialise();
         let (mut taken, mut forgotten) = (Vec::new(), Vec::new());
-        let known = self.read();
+        let known = self.known.read();
         for name in &known.unstored {
             match known.get(&name.0, &name.1) {
                 Some(entry) => taken.push(entry.clone()),
@@ -371,7 +372,7 @@ impl Registry {
         if !forgotten.is_empty() {
             self.store.forget_actions(&forgotten)?;
         }
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         taken.iter().for_each(|entry| known.is_stored(entry));
         for name in &forgotten {
             if known.get(&name.0, &name.1).is_none() {
@@ -383,17 +384,17 @@ impl Registry {
 
     /// A hash that is equal on nodes with the same revisions of the same actions, in any order of arrival.
     pub fn digest(&self) -> u64 {
-        self.read().tree.root()
+        self.known.read().tree.root()
     }
 
     /// The digests of the buckets in these groups or, without groups, those of all groups.
     pub fn digests(&self, groups: &[u32]) -> Vec<u64> {
-        self.read().tree.digests(groups)
+        self.known.read().tree.digests(groups)
     }
 
     /// The name and revision of every entry in these buckets, tombstones included. No buckets stand for all.
     pub fn summary(&self, buckets: &[u32]) -> Vec<SummaryItem> {
-        let entries = self.read().tree.entities(buckets);
+        let entries = self.known.read().tree.entities(buckets);
         entries.iter().map(|entry| (entry.namespace.clone(), entry.name.clone(), entry.revision.clone())).collect()
     }
 
@@ -408,7 +409,7 @@ impl Registry {
         let lacks = |entry: &Entity| {
             highest.get(&(entry.namespace.as_str(), entry.name.as_str())).is_none_or(|theirs| **theirs < entry.revision)
         };
-        let mut newer = self.read().tree.entities(buckets);
+        let mut newer = self.known.read().tree.entities(buckets);
         newer.retain(lacks);
         let may_be_unknown = |entry: &Entity| {
             !matches!(entry.collection, Collection::Actions | Collection::Packages)
@@ -423,7 +424,7 @@ impl Registry {
 
     /// The hashes of the code of all actions, their earlier revisions and their drafts.
     pub fn code_in_use(&self) -> HashSet<String> {
-        let known = self.read();
+        let known = self.known.read();
         let drafts: Vec<_> = known.drafts.iter().filter_map(Weak::upgrade).collect();
         known
             .all()
@@ -436,21 +437,21 @@ impl Registry {
 
     /// Notes code that is stored for a change, which may yet be refused.
     pub(crate) fn release_code(&self, hash: String) {
-        self.write_known().release(hash);
+        self.known.write().release(hash);
     }
 
     /// Notes code that a peer's change needs. Its entry may arrive later.
     pub(crate) fn keep_code(&self, hash: &str) {
-        self.write_known().released.remove(hash);
+        self.known.write().released.remove(hash);
     }
 
     pub(crate) fn has_released_code(&self) -> bool {
-        !self.read().released.is_empty()
+        !self.known.read().released.is_empty()
     }
 
     /// The code that was released before the previous call, and that no action uses.
     pub(crate) fn take_unused_code(&self) -> Vec<String> {
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         // The code of a draft is looked at again, since the draft may fail.
         let drafted: HashSet<_> =
             known.drafts.iter().filter_map(|draft| Some(draft.upgrade()?.code()?.hash.clone())).collect();
@@ -534,7 +535,7 @@ impl Registry {
             hosts::newly_declared(action, live).try_for_each(|host| self.check_free(action, host))?;
         }
         self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
-        let entries = self.read().size;
+        let entries = self.known.read().size;
         // An operator can still limit the namespace that has filled the registry.
         if live.is_none() && entry.collection != Collection::Limits && entries >= self.limits.actions_max {
             return Err(RegistryError::Full { entries });
@@ -550,9 +551,10 @@ impl Registry {
     }
 
     fn select<T: Collected>(&self, namespace: &str, wanted: &dyn Fn(&Head) -> bool) -> Vec<Arc<T>> {
-        let size = self.read().size;
+        let size = self.known.read().size;
         aside_if_large(size * BYTES_PER_ENTRY, || {
-            let mut entries: Vec<_> = self.read().live::<T>(namespace).filter(|entry| wanted(entry)).cloned().collect();
+            let mut entries: Vec<_> =
+                self.known.read().live::<T>(namespace).filter(|entry| wanted(entry)).cloned().collect();
             entries.extend(
                 self.built_in(namespace).filter(|entry| wanted(entry)).filter_map(|entry| T::of(&entry).cloned()),
             );
@@ -567,7 +569,7 @@ impl Registry {
         before: Option<&Entity>,
         now_ms: u64,
     ) -> Result<EntryRevision, RegistryError> {
-        let known = self.read();
+        let known = self.known.read();
         let replaced = before.map_or(known.forgotten_counter, |before| before.revision.counter);
         let draft = known.drafted.iter().find(|(of, _)| of.namespace == namespace && of.name == name);
         let floor = draft.map_or(replaced, |(_, drafted)| replaced.max(*drafted));
@@ -579,7 +581,7 @@ impl Registry {
     /// Makes a local change durable, then visible.
     fn write(&self, _serial: &Serial<'_>, entries: &[Entity]) -> Result<(), StoreError> {
         self.store.put_actions(&self.sealed(entries))?;
-        let mut known = self.write_known();
+        let mut known = self.known.write();
         for entry in entries {
             // A newer revision may have arrived from a peer meanwhile.
             if known.contest(entry) {
@@ -592,14 +594,6 @@ impl Registry {
 
     fn serialise(&self) -> Serial<'_> {
         Serial(self.change.lock())
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read()
-    }
-
-    fn write_known(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write()
     }
 }
 

@@ -20,7 +20,7 @@ impl Registry {
 
     /// What a namespace's entries take of its limits.
     pub fn use_of(&self, namespace: &str) -> [(Limit, u64); 5] {
-        let known = self.read();
+        let known = self.known.read();
         let largest = |of: fn(&action::Limits) -> u64| {
             known
                 .live::<Action>(namespace)
@@ -47,11 +47,11 @@ impl Registry {
         if limits.is_empty() || entry.collection == Collection::Limits {
             return Ok(());
         }
-        let Totals { entities, code_bytes } = self.read().totals(&entry.namespace);
+        let Totals { entities, code_bytes } = self.known.read().totals(&entry.namespace);
         let other_bytes = code_bytes.saturating_sub(before.map_or(0, |before| Totals::of(before).code_bytes));
         let other_entries = entities.saturating_sub(before.is_some().into());
         let kept_warm = |changed: &Entity, size: fn(&action::Limits) -> u64| {
-            let known = self.read();
+            let known = self.known.read();
             let of = |action: &Action| Some(action.min_warm()?.saturating_mul(size(&action.limits)));
             let others = known.live::<Action>(&changed.namespace).filter(|other| other.name != changed.name);
             Some(others.filter_map(|other| of(other)).fold(of(Action::of(changed)?)?, u64::saturating_add))

@@ -12,7 +12,7 @@ use crate::actions::parameters;
 impl Registry {
     /// The actions that inherit a variable which has changed in that package since the last call.
     pub(crate) fn take_outdated_actions(&self, namespace: &str, package: &str) -> Vec<Arc<Action>> {
-        let changed = self.write_known().changed_variables.remove(&(namespace.to_owned(), package.to_owned()));
+        let changed = self.known.write().changed_variables.remove(&(namespace.to_owned(), package.to_owned()));
         let Some(changed) = changed.filter(|changed| !changed.is_empty()) else { return Vec::new() };
         let mut actions = self.contents(namespace, package);
         actions.retain(|action| changed.iter().any(|variable| inherits(action, variable)));

@@ -176,8 +176,12 @@ impl Registry {
     }
 
     fn check_rule(&self, rule: &Rule) -> Result<(), ReferenceError> {
-        let others =
-            self.read().rules_of(&rule.namespace, &rule.trigger.name).filter(|other| other.name != rule.name).count();
+        let others = self
+            .known
+            .read()
+            .rules_of(&rule.namespace, &rule.trigger.name)
+            .filter(|other| other.name != rule.name)
+            .count();
         if others < MAX_TRIGGER_RULES { Ok(()) } else { Err(ReferenceError::TooManyRules(rule.trigger.clone())) }
     }
 

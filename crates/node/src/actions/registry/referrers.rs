@@ -42,7 +42,7 @@ pub enum Role {
 impl Registry {
     /// Includes the references to a package's actions, and those that lead through a binding. Reads all entries.
     pub(crate) fn referrers(&self, to: &EntityName, may_see: impl Fn(&str) -> bool) -> Referrers {
-        let known = self.read();
+        let known = self.known.read();
         let is_meant = |name: &EntityName| {
             name.namespace == to.namespace && (name.name == to.name || name::split(&name.name).0 == Some(&*to.name))
         };

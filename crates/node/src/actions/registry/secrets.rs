@@ -96,7 +96,7 @@ impl Registry {
                 let value = self.keyring.as_ref()?.unseal(&place(&entry), &sealed)?;
                 Entity::try_from(SecretForm::Plain.write(&entry.stored, &value)).ok()
             };
-            let mut known = self.write_known();
+            let mut known = self.known.write();
             match SecretForm::Sealed.read(&entry.stored).map(unsealed) {
                 Some(Some(secret)) => known.put(secret, self.limits.tombstones_max),
                 Some(None) => {

@@ -99,7 +99,7 @@ impl Replication {
     /// Handles a primary's request to stand by as backup or witness, or its heartbeat for an existing pair.
     pub(crate) fn on_standby(&self, request: v1::StandbyRequest) -> Result<v1::StandbyReply, Status> {
         check_takes_copies(&self.journal, &self.context)?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if request.pair.is_some() {
             let pair = wire::pair(request.pair)?;
             pair.role_of(self.context.identity().folder())?;
@@ -123,7 +123,7 @@ impl Replication {
         let changes = changes.collect::<Result<Vec<_>, Status>>()?;
         check_takes_copies(&self.journal, &self.context)?;
         let durable = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.hear(pair.id)?;
             state.check_batch(
                 pair.id,
@@ -138,7 +138,7 @@ impl Replication {
     }
 
     pub(super) fn resume_copies(self: &Arc<Self>, pair: Pair, entries: Vec<(Arc<AcceptedCall>, Progress)>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let copies = self.copies_of(&mut state, &pair);
         entries.into_iter().for_each(|(accepted, progress)| copies.insert(accepted, progress));
     }
@@ -155,7 +155,7 @@ impl Replication {
         let settings = &self.context.config().journal;
         let entries = loop {
             sleep(settings.heartbeat() / 2).await;
-            let State { copies: all, votes, .. } = &mut *self.lock();
+            let State { copies: all, votes, .. } = &mut *self.state.lock();
             let Some(copies) = all.get_mut(&pair.id).filter(|copies| copies.len() > 0) else {
                 all.remove(&pair.id);
                 return;
@@ -168,7 +168,7 @@ impl Replication {
         };
         let verdict = self.bid(&pair, Role::Backup).await;
         self.take_over(&pair, verdict, entries).await;
-        self.lock().copies.remove(&pair.id);
+        self.state.lock().copies.remove(&pair.id);
     }
 
     /// Resumes the entries that the verdict assigns to this node, and removes the others.
@@ -185,7 +185,7 @@ impl Replication {
             }
             drop(self.journal.write(writes));
             if !entries.is_empty() {
-                self.lock().taken_over += entries.len() as u64;
+                self.state.lock().taken_over += entries.len() as u64;
                 let (primary, activations) = (&pair.primary.node, entries.len());
                 tracing::warn!(%primary, activations, "this node takes over the accepted activations of a silent peer");
             }

@@ -24,7 +24,7 @@ use super::rows::{StoredCursor, cursor_row};
 use super::{LOOK_EVERY, Pair, Replication, wire};
 use crate::activations::check_takes_copies;
 use crate::config::JournalSection;
-use crate::driver::{CoreMutex, Locked};
+use crate::driver::CoreMutex;
 use crate::peers::convert::bad;
 
 /// A pair is replaced at this age, so that it stays ahead of forgotten votes.
@@ -62,7 +62,7 @@ impl Cursors {
 
     /// Call this before peers can reach the node.
     pub(crate) fn resume(self: &Arc<Self>, stored: Vec<StoredCursor>) {
-        let (mut state, context) = (self.lock(), &self.replication.context);
+        let (mut state, context) = (self.state.lock(), &self.replication.context);
         for StoredCursor { pair, id, cursor } in stored {
             let is_backup = pair.as_ref().is_some_and(|pair| pair.primary.folder != context.identity().folder());
             let side = if is_backup { Role::Backup } else { Role::Primary };
@@ -74,11 +74,11 @@ impl Cursors {
     }
 
     pub(crate) fn look<T>(&self, with: impl FnOnce(&Custody) -> T) -> T {
-        with(&self.lock().custody)
+        with(&self.state.lock().custody)
     }
 
     pub(crate) fn change<T>(&self, with: impl FnOnce(&mut Custody) -> T) -> T {
-        let result = with(&mut self.lock().custody);
+        let result = with(&mut self.state.lock().custody);
         self.has_changed.notify_one();
         result
     }
@@ -87,7 +87,7 @@ impl Cursors {
     pub(crate) async fn insert(&self, id: CursorId, cursor: Cursor) -> bool {
         let (tell, durable) = oneshot::channel();
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.awaited.insert(id, tell);
             state.custody.insert(id, cursor);
         }
@@ -95,12 +95,12 @@ impl Cursors {
         self.to_advance.add([id]);
         self.needs_backup.notify_one();
         let is_durable = matches!(timeout(2 * PATIENCE, durable).await, Ok(Ok(())));
-        self.lock().awaited.remove(&id);
+        self.state.lock().awaited.remove(&id);
         is_durable
     }
 
     pub(crate) fn backup(&self) -> Option<NodeId> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.pairs.get(&state.custody.pair()).map(|(pair, _)| pair.backup.node.clone())
     }
 
@@ -116,7 +116,7 @@ impl Cursors {
             state.custody.held_pairs().count() == 0 && (state.is_alone || state.custody.own().is_empty())
         };
         let done = async {
-            while !is_done(&self.lock()) {
+            while !is_done(&self.state.lock()) {
                 sleep(LOOK_EVERY).await;
             }
         };
@@ -141,8 +141,8 @@ impl Cursors {
             Batch { pair: pair.id, changes: request.cursors.iter().map(wire::cursor).collect::<Result<_, _>>()? };
         self.obstacle().map_or(Ok(()), Err)?;
         let durable = {
-            let mut state = self.lock();
-            if !state.custody.on_batch(batch, &self.replication.lock().votes) {
+            let mut state = self.state.lock();
+            if !state.custody.on_batch(batch, &self.replication.state.lock().votes) {
                 return Err(Status::aborted("the pair has ended, or the backup is full"));
             }
             self.hear(&mut state, pair.clone());
@@ -165,7 +165,7 @@ impl Cursors {
                 _ = self.send_batches(None) => return,
             };
             {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 state.pairs.insert(pair.id, (pair.clone(), Instant::now()));
                 state.custody.begin_pair(pair.id);
                 state.is_alone = false;
@@ -174,7 +174,7 @@ impl Cursors {
                 ended = self.send_batches(Some(&pair)) => {
                     // This also paces hand-overs that do not succeed.
                     if !self.look(|custody| custody.own().is_empty()) {
-                        self.replication.lock().failed_backups.insert(pair.backup.node.clone(), Instant::now());
+                        self.replication.state.lock().failed_backups.insert(pair.backup.node.clone(), Instant::now());
                     }
                     ended
                 }
@@ -185,7 +185,7 @@ impl Cursors {
             if let Err(failure) = ended {
                 tracing::info!(backup = %pair.backup.node, reason = failure.message(), "the schedules move to a new pair");
             }
-            self.lock().custody.end_pair();
+            self.state.lock().custody.end_pair();
             self.replication.context.lifecycle().until_stopped(self.clone().watch(pair));
         }
     }
@@ -193,7 +193,7 @@ impl Cursors {
     async fn find_pair(&self) -> Pair {
         loop {
             if self.look(|custody| custody.own().is_empty()) {
-                self.lock().is_alone = false;
+                self.state.lock().is_alone = false;
                 self.needs_backup.notified().await;
                 continue;
             }
@@ -204,7 +204,7 @@ impl Cursors {
                 return pair;
             }
             let written = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 (!std::mem::replace(&mut state.is_alone, true))
                     .then(|| (std::mem::take(&mut state.awaited), self.write(&mut state)))
             };
@@ -222,7 +222,7 @@ impl Cursors {
         let (heartbeat, mut sent_at, mut served_at) = (self.settings().heartbeat(), Instant::now(), Instant::now());
         loop {
             let (batch, durable) = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 let batch = state.custody.take_batch();
                 let durable = (!batch.changes.is_empty()).then(|| self.write(&mut state));
                 (batch, durable)
@@ -266,7 +266,7 @@ impl Cursors {
     }
 
     fn stored(&self, batch: &Batch, side: Role) {
-        let State { custody, is_alone, awaited, .. } = &mut *self.lock();
+        let State { custody, is_alone, awaited, .. } = &mut *self.state.lock();
         let ticks = custody.on_stored(batch, side);
         self.to_run.add(ticks.into_iter().map(|(id, at_ms)| (at_ms, id, custody.own()[&id].birth.clone())));
         if side == Role::Backup || *is_alone {
@@ -285,7 +285,7 @@ impl Cursors {
         let mut pause = self.settings().heartbeat() / 16;
         loop {
             let has_ended = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if state.custody.held_pairs().all(|(held, _)| held != pair.id) {
                     state.pairs.remove(&pair.id);
                     return drop(self.write(&mut state));
@@ -296,7 +296,7 @@ impl Cursors {
                     .is_some_and(|(_, heard)| heard.elapsed() >= self.settings().takeover_after);
                 is_silent && !self.replication.context.lifecycle().is_stopping()
                     || state.custody.is_bid_for(pair.id)
-                    || self.replication.lock().votes.get(pair.id).is_some()
+                    || self.replication.state.lock().votes.get(pair.id).is_some()
             };
             if has_ended {
                 self.bid(&pair).await;
@@ -307,7 +307,7 @@ impl Cursors {
     }
 
     async fn bid(&self, pair: &Pair) {
-        let Some((side, held)) = self.lock().custody.bid(pair.id) else { return };
+        let Some((side, held)) = self.state.lock().custody.bid(pair.id) else { return };
         let Some(vote) = self.replication.bid_once(pair, side, &held).await else { return };
         let won = self.change(|custody| custody.on_verdict(pair.id, &vote));
         if side == Role::Backup && !won.is_empty() {
@@ -330,10 +330,6 @@ impl Cursors {
 
     fn settings(&self) -> &JournalSection {
         &self.replication.context.config().journal
-    }
-
-    fn lock(&self) -> Locked<'_, State> {
-        self.state.lock()
     }
 }
 

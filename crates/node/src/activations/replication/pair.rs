@@ -103,7 +103,7 @@ impl Replication {
     pub(super) async fn form_pair(&self, peers: Vec<NodeId>) -> Option<Pair> {
         let settings = &self.context.config().journal;
         let failed = {
-            let failed = &mut self.lock().failed_backups;
+            let failed = &mut self.state.lock().failed_backups;
             failed.retain(|_, at| at.elapsed() < settings.takeover_after);
             failed.clone()
         };
@@ -143,7 +143,7 @@ impl Replication {
         let backup = &link.pair.backup.node;
         let failure = tokio::select! {
             Err(failure) = self.send_batches(&link.pair, queue) => {
-                self.lock().failed_backups.insert(backup.clone(), Instant::now());
+                self.state.lock().failed_backups.insert(backup.clone(), Instant::now());
                 failure
             }
             failure = self.send_heartbeats(&link.pair) => failure,

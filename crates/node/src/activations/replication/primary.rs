@@ -155,7 +155,7 @@ impl Replication {
     ) -> Option<Arc<ReplicatedEntry>> {
         let entry =
             Arc::new(ReplicatedEntry { latest: watch::Sender::new((1, progress)), status: watch::Sender::default() });
-        match self.lock().pending.entry(accepted.id) {
+        match self.state.lock().pending.entry(accepted.id) {
             btree_map::Entry::Vacant(place) => place.insert(entry.clone()),
             btree_map::Entry::Occupied(_) => return None,
         };
@@ -174,7 +174,7 @@ impl Replicator {
             let activation = self.accepted.id;
             self.replication.context.step(Input::BodyDropped { activation });
             self.replication.journal.set_pending(activation, false);
-            self.replication.lock().pending.remove(&activation);
+            self.replication.state.lock().pending.remove(&activation);
         }
     }
 

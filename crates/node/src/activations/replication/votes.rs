@@ -75,7 +75,7 @@ impl Replication {
     /// Returns this node's vote once it is durable. An earlier vote is written again: its write may still be under way.
     async fn vote(&self, pair: PairId, cast: impl FnOnce(&mut State) -> Option<Vote>) -> Option<Vote> {
         let (vote, durable) = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let vote = cast(&mut state)?;
             let mut writes = Writes::default();
             writes.put_vote(pair, &vote);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use embermesh_store::CodeError;
 use embermesh_store::bundles::{BundleId, CheckedManifest, Expendable, MOST_PIECES, Room, StoredBundle};
 use futures::future::join_all;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Bundles;
@@ -52,7 +52,7 @@ struct Note {
 
 impl Bundles {
     pub(crate) fn on_published(&self, namespace: &str, hash: &str) {
-        if let Some(note) = self.notes.lock().get_mut(&BundleId::new(namespace, hash)) {
+        if let Some(note) = self.notes.0.lock().get_mut(&BundleId::new(namespace, hash)) {
             note.was_published = true;
         }
     }
@@ -65,7 +65,7 @@ impl Bundles {
             let is_whole = self.files.membership.is_whole();
             let grace = if std::mem::replace(&mut was_whole, is_whole) && is_whole { 2 * pause } else { UNUSED_CODE };
             let (bundles, stored) = (self.clone(), self.store().ids());
-            self.notes.lock().retain(|id, _| self.store().bundle(id).is_some());
+            self.notes.0.lock().retain(|id, _| self.store().bundle(id).is_some());
             if !stored.is_empty() {
                 self.files.context.lifecycle().blocking().run(move || bundles.sweep(&stored, grace)).await.ok();
             }
@@ -164,7 +164,7 @@ impl Bundles {
 
 impl Notes {
     pub(super) fn on_announced(&self, id: &BundleId) {
-        self.lock().insert(id.clone(), Note::new());
+        self.0.lock().insert(id.clone(), Note::new());
     }
 
     pub(super) fn on_wanted(&self, id: &BundleId) {
@@ -173,7 +173,7 @@ impl Notes {
 
     /// A piece does not say which upload it belongs to, so it counts for all that are under way in its namespace.
     pub(super) fn on_piece(&self, namespace: &str) {
-        let mut notes = self.lock();
+        let mut notes = self.0.lock();
         for (_, note) in notes.range_mut(BundleId::new(namespace, "")..).take_while(|(id, _)| id.namespace == namespace)
         {
             if !note.was_published && note.needed.elapsed() < ABANDONED {
@@ -187,14 +187,10 @@ impl Notes {
     }
 
     fn change(&self, id: &BundleId, with: impl FnOnce(&mut Note)) -> Note {
-        let mut notes = self.lock();
+        let mut notes = self.0.lock();
         let note = notes.entry(id.clone()).or_insert_with(Note::new);
         with(note);
         *note
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<BundleId, Note>> {
-        self.0.lock()
     }
 }
 

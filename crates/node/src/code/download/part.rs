@@ -10,7 +10,7 @@ use embermesh_proto::v1;
 use embermesh_store::bundles::PieceFile;
 use embermesh_store::{CodeError, code};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -79,7 +79,7 @@ impl<'a> Parts<'a> {
         most_bytes: u64,
         accept: impl FnOnce(Vec<Bytes>) -> Result<T, CodeError> + Clone + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let mut download = Download::new(self.files, Some(self.namespace), hash, self.sender().clone());
+        let mut download = Download::new(self.files, Some(self.namespace), hash, self.sender.lock().clone());
         download.wait_for_peers().await;
         loop {
             let (mut transfer, accept) = (Transfer::new(&download).with_patience(PATIENCE), accept.clone());
@@ -90,7 +90,7 @@ impl<'a> Parts<'a> {
             };
             let Err(why) = outcome else {
                 // Of two senders, the one that was asked first has failed.
-                *self.sender() = senders.into_iter().min_by_key(|peer| Some(peer) == download.known_at.as_ref());
+                *self.sender.lock() = senders.into_iter().min_by_key(|peer| Some(peer) == download.known_at.as_ref());
                 return outcome;
             };
             if why == Unavailable::Damaged {
@@ -110,10 +110,6 @@ impl<'a> Parts<'a> {
                     .ok();
             }
         }
-    }
-
-    fn sender(&self) -> MutexGuard<'_, Option<NodeId>> {
-        self.sender.lock()
     }
 }
 

@@ -85,7 +85,7 @@ async fn lines_that_wait_do_not_make_way_for_those_of_runs_that_have_taken_their
         log.line(Stream::Stdout, Some(&short), "hello");
         assert_eq!(book.lines(&short, None).len(), 1);
     }
-    assert!(book.lock().order.len() <= 2 * MOST_ACTIVATIONS);
+    assert!(book.pages.lock().order.len() <= 2 * MOST_ACTIVATIONS);
     assert_eq!(book.lines("long", None).len(), 1);
 }
 
@@ -290,5 +290,5 @@ async fn in_a_full_book_the_namespace_that_prints_most_loses_its_lines() {
         }
         assert_eq!([book.peek("job", 0).len(), book.peek("0 of 70", 0).len()], [1, 0]);
     }
-    assert!(book.lock().by_activation.len() <= MOST_ACTIVATIONS);
+    assert!(book.pages.lock().by_activation.len() <= MOST_ACTIVATIONS);
 }

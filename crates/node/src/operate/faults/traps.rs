@@ -5,7 +5,6 @@ use std::sync::Arc;
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::IntentEnd;
 use embermesh_types::fault_api::{Halt, Moment, Trap};
-use parking_lot::MutexGuard;
 
 use super::Faults;
 use crate::telemetry::history::HistorySink;
@@ -29,20 +28,16 @@ impl Faults {
 
     /// A trap that has sprung does not spring again while it stays in the list.
     pub(crate) fn set_traps(&self, set: Vec<Trap>) {
-        let mut traps = self.lock_traps();
+        let mut traps = self.traps.lock();
         *traps = Traps { sprung: traps.sprung.filter(|trap| set.contains(trap)), set };
     }
 
     pub(crate) fn traps(&self) -> Vec<Trap> {
-        self.lock_traps().set.clone()
+        self.traps.lock().set.clone()
     }
 
     pub fn sprung(&self) -> Option<Trap> {
-        self.lock_traps().sprung
-    }
-
-    fn lock_traps(&self) -> MutexGuard<'_, Traps> {
-        self.traps.lock()
+        self.traps.lock().sprung
     }
 }
 
@@ -52,7 +47,7 @@ impl HistorySink for Watched {
         write(record);
         let Some(moment) = moment_of(&record.what) else { return };
         // Held during the halt, so that nobody takes the trap away and believes that it has not sprung.
-        let mut traps = self.faults.lock_traps();
+        let mut traps = self.faults.traps.lock();
         let Some(trap) = traps.set.iter().copied().find(|trap| trap.on == moment && traps.sprung.is_none()) else {
             return;
         };

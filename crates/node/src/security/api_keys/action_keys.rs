@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use embermesh_core::api_keys::{Grant, Right};
 use embermesh_types::action::EntryRevision;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{Authenticator, PlainKey};
 use crate::security::guest;
@@ -55,7 +55,7 @@ impl ActionKeys {
     pub(super) fn check(&self, id: &str, secret: &str) -> Option<Arc<Grant>> {
         let secret = blake3::Hash::from_hex(secret).ok()?;
         // `Hash` compares in constant time.
-        self.lock().get(id).filter(|key| key.secret == secret).map(|key| key.grant.clone())
+        self.valid.lock().get(id).filter(|key| key.secret == secret).map(|key| key.grant.clone())
     }
 
     fn issue(&self, namespace: &str, revision: &str) -> ActionKey<'_> {
@@ -66,19 +66,15 @@ impl ActionKeys {
         let key = PlainKey::new(uuid::Builder::from_random_bytes(id).into_uuid(), secret);
         let grant = || Grant::new(namespace, [Right::Invoke, Right::Write]).into();
         let unused = || InUse { secret: secret.into(), grant: grant(), runs: 0 };
-        self.lock().entry(key.id.clone()).or_insert_with(unused).runs += 1;
+        self.valid.lock().entry(key.id.clone()).or_insert_with(unused).runs += 1;
         ActionKey { text: key.text(), entry: Some((self, key.id)) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, InUse>> {
-        self.valid.lock()
     }
 }
 
 impl Drop for ActionKey<'_> {
     fn drop(&mut self) {
         let Some((keys, id)) = &self.entry else { return };
-        let mut valid = keys.lock();
+        let mut valid = keys.valid.lock();
         match valid.get_mut(id) {
             Some(key) if key.runs > 1 => key.runs -= 1,
             _ => drop(valid.remove(id)),
