@@ -251,12 +251,23 @@ impl Containers {
     ) -> Self {
         let search = Arc::new(DatabaseSearch::new(engine.clone(), table.clone(), membership, context.clone()));
         Self {
-            loader: CodeLoader::new(engine.clone(), table.clone(), trials.clone(), actions.clone(), context.clone()),
+            loader: CodeLoader {
+                engine: engine.clone(),
+                table: table.clone(),
+                trials: trials.clone(),
+                actions: actions.clone(),
+                context: context.clone(),
+            },
             allowances: Arc::new(Allowances::new(engine.clone(), table.clone(), context.clone())),
             pager: Arc::new(Pager::new(engine.clone(), table.clone(), context.clone())),
-            files: FileMeter::new(engine.clone(), table.clone(), search.clone(), context.clone()),
-            processors: ProcessorMeter::new(engine.clone(), table.clone(), context.clone()),
-            readiness: ReadinessChecks::new(engine.clone(), table.clone(), context.clone()),
+            files: FileMeter {
+                engine: engine.clone(),
+                table: table.clone(),
+                search: search.clone(),
+                context: context.clone(),
+            },
+            processors: ProcessorMeter { engine: engine.clone(), table: table.clone(), context: context.clone() },
+            readiness: ReadinessChecks { engine: engine.clone(), table: table.clone(), context: context.clone() },
             crashes: Crashes::default(),
             start_errors: StartErrors::new(context.id().clone()),
             host_checks: HostChecks::new(engine.clone(), context.clone()),

@@ -41,13 +41,13 @@ use crate::peers::membership::Membership;
 pub(crate) struct Events {
     pub(crate) cursors: Arc<Cursors>,
     /// Has a token for each tick that runs here, until the node with its cursor knows its fate.
-    untold: TaskTracker,
-    actions: Arc<Actions>,
-    invoker: Arc<Invoker>,
-    records: Arc<Records>,
-    journal: Arc<Journal>,
-    membership: Arc<Membership>,
-    context: Arc<Context>,
+    pub(crate) untold: TaskTracker,
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) invoker: Arc<Invoker>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) context: Arc<Context>,
 }
 
 /// Why a trigger, a rule or a schedule can't be changed or fired.
@@ -84,18 +84,6 @@ impl From<RegistryError> for EventError {
 }
 
 impl Events {
-    pub(crate) fn new(
-        cursors: Arc<Cursors>,
-        actions: Arc<Actions>,
-        invoker: Arc<Invoker>,
-        records: Arc<Records>,
-        journal: Arc<Journal>,
-        membership: Arc<Membership>,
-        context: Arc<Context>,
-    ) -> Self {
-        Self { cursors, untold: TaskTracker::new(), actions, invoker, records, journal, membership, context }
-    }
-
     /// A peer that is live, among those that gave no answer.
     fn slow_peer(&self, was_silent: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
         self.membership.peers().folders(|peer| peer.live).into_keys().find(was_silent)

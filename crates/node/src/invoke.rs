@@ -64,15 +64,15 @@ const GIVEN_UP: &str = "The node that had accepted this activation was drained b
 
 /// Runs the calls that this node accepts.
 pub(crate) struct Invoker {
-    system: Weak<dyn SystemActions>,
-    actions: Arc<Actions>,
-    containers: Arc<Containers>,
-    leases: Arc<Leases>,
-    records: Arc<Records>,
-    journal: Arc<Journal>,
-    replication: Arc<Replication>,
-    membership: Arc<Membership>,
-    context: Arc<Context>,
+    pub(crate) system: Weak<dyn SystemActions>,
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) context: Arc<Context>,
 }
 
 /// An activation in progress.
@@ -194,21 +194,6 @@ impl Activation {
 }
 
 impl Invoker {
-    #[expect(clippy::too_many_arguments, reason = "a call passes through all these parts")]
-    pub(crate) fn new(
-        system: Weak<dyn SystemActions>,
-        actions: Arc<Actions>,
-        containers: Arc<Containers>,
-        leases: Arc<Leases>,
-        records: Arc<Records>,
-        journal: Arc<Journal>,
-        replication: Arc<Replication>,
-        membership: Arc<Membership>,
-        context: Arc<Context>,
-    ) -> Self {
-        Self { system, actions, containers, leases, records, journal, replication, membership, context }
-    }
-
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect: a queued activation is cancelled,
     /// and a running one continues.
     pub(crate) fn invoke(self: &Arc<Self>, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {

@@ -25,26 +25,12 @@ use crate::security::trust::Keyring;
 
 /// This node's part in leases, as a holder and as an owner.
 pub(crate) struct Leases {
-    runs_for_peers: RunsForPeers,
+    pub(crate) runs_for_peers: RunsForPeers,
     pub(crate) large_results: LargeResults,
-    membership: Arc<Membership>,
-    actions: Arc<Actions>,
-    containers: Arc<Containers>,
-    keyring: Option<Arc<Keyring>>,
-    faults: Option<Arc<MessageFaults>>,
-    context: Arc<Context>,
-}
-
-impl Leases {
-    pub(crate) fn new(
-        membership: Arc<Membership>,
-        actions: Arc<Actions>,
-        containers: Arc<Containers>,
-        keyring: Option<Arc<Keyring>>,
-        faults: Option<Arc<MessageFaults>>,
-        context: Arc<Context>,
-    ) -> Self {
-        let (runs_for_peers, large_results) = Default::default();
-        Self { runs_for_peers, large_results, membership, actions, containers, keyring, faults, context }
-    }
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) keyring: Option<Arc<Keyring>>,
+    pub(crate) faults: Option<Arc<MessageFaults>>,
+    pub(crate) context: Arc<Context>,
 }

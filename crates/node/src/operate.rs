@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout};
 use self::departure::Departure;
 pub(crate) use self::deploy::Trial;
 pub(crate) use self::local_data::Seed;
-use self::usage::UsageBook;
+pub(crate) use self::usage::UsageBook;
 use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
@@ -56,58 +56,24 @@ const INTENT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// What operators ask of this node, and what it shows them.
 pub(crate) struct Operations {
-    departure: Departure,
-    releases: deploy::Releases,
-    usage: UsageBook,
-    faults: Option<Arc<Faults>>,
-    events: Arc<Events>,
-    volumes: Arc<Volumes>,
-    certificates: Arc<Certificates>,
-    actions: Arc<Actions>,
-    containers: Arc<Containers>,
-    records: Arc<Records>,
-    journal: Arc<Journal>,
-    replication: Arc<Replication>,
-    membership: Arc<Membership>,
-    keyring: Option<Arc<Keyring>>,
-    context: Arc<Context>,
+    pub(crate) departure: Departure,
+    pub(crate) releases: deploy::Releases,
+    pub(crate) usage: UsageBook,
+    pub(crate) faults: Option<Arc<Faults>>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) volumes: Arc<Volumes>,
+    pub(crate) certificates: Arc<Certificates>,
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) keyring: Option<Arc<Keyring>>,
+    pub(crate) context: Arc<Context>,
 }
 
 impl Operations {
-    #[expect(clippy::too_many_arguments, reason = "the status shows all these parts")]
-    pub(crate) fn new(
-        faults: Option<Arc<Faults>>,
-        events: Arc<Events>,
-        volumes: Arc<Volumes>,
-        certificates: Arc<Certificates>,
-        actions: Arc<Actions>,
-        containers: Arc<Containers>,
-        records: Arc<Records>,
-        journal: Arc<Journal>,
-        replication: Arc<Replication>,
-        membership: Arc<Membership>,
-        keyring: Option<Arc<Keyring>>,
-        context: Arc<Context>,
-    ) -> Self {
-        Self {
-            departure: Departure::default(),
-            releases: deploy::Releases::default(),
-            usage: UsageBook::new(context.identity().data_dir()),
-            faults,
-            events,
-            volumes,
-            certificates,
-            actions,
-            containers,
-            records,
-            journal,
-            replication,
-            membership,
-            keyring,
-            context,
-        }
-    }
-
     pub(crate) fn mesh_volumes(self: &Arc<Self>) -> MeshVolumes<'_> {
         let Self { volumes, actions, containers, membership, context, .. } = &**self;
         MeshVolumes { members: self, volumes, actions, containers, membership, context }

@@ -56,9 +56,9 @@ pub(super) struct ApiState {
 /// A request with decoded path parameters and an unread body.
 #[derive(Debug)]
 pub(super) struct Request {
-    http: server::Request,
-    path: PathParameters,
-    transaction: Arc<str>,
+    pub(super) http: server::Request,
+    pub(super) path: PathParameters,
+    pub(super) transaction: Arc<str>,
     /// `None` without a valid key.
     pub(super) caller: Option<Caller>,
     pub(super) peer: Peer,
@@ -217,16 +217,6 @@ impl ApiState {
 }
 
 impl Request {
-    pub(super) fn new(
-        http: server::Request,
-        path: PathParameters,
-        transaction: Arc<str>,
-        caller: Option<Caller>,
-        peer: Peer,
-    ) -> Self {
-        Self { http, path, transaction, caller, peer }
-    }
-
     pub(super) fn caller(&self) -> Result<&Caller, ApiError> {
         self.caller.as_ref().ok_or_else(|| AccessError::unauthenticated(self.headers()).into())
     }

@@ -160,7 +160,7 @@ impl<S: AsRef<ApiState>> Router<S> {
             self.state().seat(&user.grant.namespace, &mut client.seat)?;
         }
         let (route, path) = self.find(&http)?;
-        let request = Request::new(http, path, transaction, caller, client.peer);
+        let request = Request { http, path, transaction, caller, peer: client.peer };
         route.access.check(&request, route.is_shareable)?;
         if has_tenants && route.access == Access::Invoke && request.grant()?.administers() {
             self.state().seat(request.namespace()?, &mut client.seat)?;

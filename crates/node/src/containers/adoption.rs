@@ -36,16 +36,12 @@ enum Settled {
 
 /// Exists from the start of the node until each container that it has found is adopted or discarded.
 pub(crate) struct Adopter {
-    containers: Arc<Containers>,
-    actions: Arc<Actions>,
-    context: Arc<Context>,
+    pub(crate) containers: Arc<Containers>,
+    pub(crate) actions: Arc<Actions>,
+    pub(crate) context: Arc<Context>,
 }
 
 impl Adopter {
-    pub(crate) fn new(containers: Arc<Containers>, actions: Arc<Actions>, context: Arc<Context>) -> Self {
-        Self { containers, actions, context }
-    }
-
     /// Adopts or discards the containers of previous incarnations. Returns when the idle ones are ready, or after
     /// `SETTLE`.
     pub(crate) async fn adopt_found(self: &Arc<Self>) {

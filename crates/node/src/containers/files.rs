@@ -80,22 +80,13 @@ impl LocalContainer {
 
 /// Keeps the containers' files within `engine.files`, and within their disk.
 pub(crate) struct FileMeter {
-    engine: Arc<dyn Engine>,
-    table: Arc<ContainerTable>,
-    search: Arc<DatabaseSearch>,
-    context: Arc<Context>,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) table: Arc<ContainerTable>,
+    pub(super) search: Arc<DatabaseSearch>,
+    pub(super) context: Arc<Context>,
 }
 
 impl FileMeter {
-    pub(super) fn new(
-        engine: Arc<dyn Engine>,
-        table: Arc<ContainerTable>,
-        search: Arc<DatabaseSearch>,
-        context: Arc<Context>,
-    ) -> Self {
-        Self { engine, table, search, context }
-    }
-
     pub(crate) async fn keep_files_bounded(&self) {
         let Some(files) = self.engine.files() else { return };
         let turns = Semaphore::new(MEASURED_AT_ONCE);

@@ -27,24 +27,14 @@ const FETCH_CODE: Duration = Duration::from_secs(20);
 
 /// Fetches code and images, and has the engine unpack or load them.
 pub(crate) struct CodeLoader {
-    engine: Arc<dyn Engine>,
-    table: Arc<ContainerTable>,
-    trials: Arc<Trials>,
-    actions: Arc<Actions>,
-    context: Arc<Context>,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) table: Arc<ContainerTable>,
+    pub(super) trials: Arc<Trials>,
+    pub(super) actions: Arc<Actions>,
+    pub(super) context: Arc<Context>,
 }
 
 impl CodeLoader {
-    pub(super) fn new(
-        engine: Arc<dyn Engine>,
-        table: Arc<ContainerTable>,
-        trials: Arc<Trials>,
-        actions: Arc<Actions>,
-        context: Arc<Context>,
-    ) -> Self {
-        Self { engine, table, trials, actions, context }
-    }
-
     /// Fetches and unpacks what a service's start needs, while its old container still serves. The result keeps the code here.
     pub(crate) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
         if self.loaded_image(entry).await?.is_none()

@@ -21,16 +21,12 @@ struct Reading {
 
 /// Reads the processors' times each `PERIOD`.
 pub(crate) struct ProcessorMeter {
-    engine: Arc<dyn Engine>,
-    table: Arc<ContainerTable>,
-    context: Arc<Context>,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) table: Arc<ContainerTable>,
+    pub(super) context: Arc<Context>,
 }
 
 impl ProcessorMeter {
-    pub(super) fn new(engine: Arc<dyn Engine>, table: Arc<ContainerTable>, context: Arc<Context>) -> Self {
-        Self { engine, table, context }
-    }
-
     pub(crate) async fn keep_processors_measured(&self) {
         let mut last = None;
         loop {

@@ -47,16 +47,12 @@ impl LocalContainer {
 
 /// Checks the containers of services when the core asks for that.
 pub(crate) struct ReadinessChecks {
-    engine: Arc<dyn Engine>,
-    table: Arc<ContainerTable>,
-    context: Arc<Context>,
+    pub(super) engine: Arc<dyn Engine>,
+    pub(super) table: Arc<ContainerTable>,
+    pub(super) context: Arc<Context>,
 }
 
 impl ReadinessChecks {
-    pub(super) fn new(engine: Arc<dyn Engine>, table: Arc<ContainerTable>, context: Arc<Context>) -> Self {
-        Self { engine, table, context }
-    }
-
     pub(super) async fn check_readiness(&self, container: u64) {
         let Some((local, engine)) = self.table.get(container).zip(self.engine.services()) else { return };
         if local.is_one_off.load(Ordering::Relaxed) {

@@ -43,8 +43,8 @@ use crate::events::Events;
 use crate::ingress::Ingress;
 use crate::invoke::Invoker;
 use crate::leases::Leases;
-use crate::operate::Operations;
 use crate::operate::faults::Faults;
+use crate::operate::{Operations, UsageBook};
 use crate::peers::container_filter::ContainerFilter;
 use crate::peers::duplicate_id::{self, Taken};
 use crate::peers::known_peers::{is_alone, save_periodically};
@@ -258,14 +258,16 @@ impl Node {
                 membership.clone(),
                 context.clone(),
             ));
-            let leases = Arc::new(Leases::new(
-                membership.clone(),
-                actions.clone(),
-                containers.clone(),
-                keyring.clone(),
-                faults.as_ref().map(|faults| faults.messages.clone()),
-                context.clone(),
-            ));
+            let leases = Arc::new(Leases {
+                runs_for_peers: Default::default(),
+                large_results: Default::default(),
+                membership: membership.clone(),
+                actions: actions.clone(),
+                containers: containers.clone(),
+                keyring: keyring.clone(),
+                faults: faults.as_ref().map(|faults| faults.messages.clone()),
+                context: context.clone(),
+            });
             let records = Arc::new(Records::new(
                 writer,
                 journal.clone(),
@@ -283,17 +285,17 @@ impl Node {
                 keyring.clone(),
                 context.clone(),
             ));
-            let invoker = Arc::new(Invoker::new(
-                parts.clone(),
-                actions.clone(),
-                containers.clone(),
-                leases.clone(),
-                records.clone(),
-                journal.clone(),
-                replication.clone(),
-                membership.clone(),
-                context.clone(),
-            ));
+            let invoker = Arc::new(Invoker {
+                system: parts.clone(),
+                actions: actions.clone(),
+                containers: containers.clone(),
+                leases: leases.clone(),
+                records: records.clone(),
+                journal: journal.clone(),
+                replication: replication.clone(),
+                membership: membership.clone(),
+                context: context.clone(),
+            });
             let services = Arc::new(Services::new(
                 actions.clone(),
                 containers.clone(),
@@ -318,29 +320,33 @@ impl Node {
                 membership.clone(),
                 context.clone(),
             ));
-            let events = Arc::new(Events::new(
-                Arc::new(Cursors::new(replication.clone())),
-                actions.clone(),
-                invoker.clone(),
-                records.clone(),
-                journal.clone(),
-                membership.clone(),
-                context.clone(),
-            ));
-            let operations = Arc::new(Operations::new(
+            let events = Arc::new(Events {
+                untold: Default::default(),
+                cursors: Arc::new(Cursors::new(replication.clone())),
+                actions: actions.clone(),
+                invoker: invoker.clone(),
+                records: records.clone(),
+                journal: journal.clone(),
+                membership: membership.clone(),
+                context: context.clone(),
+            });
+            let operations = Arc::new(Operations {
+                departure: Default::default(),
+                releases: Default::default(),
+                usage: UsageBook::new(context.identity().data_dir()),
                 faults,
-                events.clone(),
-                volumes.clone(),
-                certificates.clone(),
-                actions.clone(),
-                containers.clone(),
-                records.clone(),
-                journal.clone(),
-                replication.clone(),
-                membership.clone(),
-                keyring.clone(),
-                context.clone(),
-            ));
+                events: events.clone(),
+                volumes: volumes.clone(),
+                certificates: certificates.clone(),
+                actions: actions.clone(),
+                containers: containers.clone(),
+                records: records.clone(),
+                journal: journal.clone(),
+                replication: replication.clone(),
+                membership: membership.clone(),
+                keyring: keyring.clone(),
+                context: context.clone(),
+            });
             Parts {
                 ingress,
                 certificates,
@@ -377,9 +383,8 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         let unchecked = parts.volumes.hold_back_primaries().await;
-        Arc::new(Adopter::new(parts.containers.clone(), parts.actions.clone(), parts.context.clone()))
-            .adopt_found()
-            .await;
+        let (containers, actions, context) = (parts.containers.clone(), parts.actions.clone(), parts.context.clone());
+        Arc::new(Adopter { containers, actions, context }).adopt_found().await;
         lifecycle.until_stopped(parts.containers.pager.clone().watch_swap());
         lifecycle.until_stopped(parts.containers.pager.clone().page_out());
         parts.events.cursors.resume(cursors);

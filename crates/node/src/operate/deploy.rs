@@ -54,7 +54,7 @@ struct Published {
 
 /// The services that this node is deploying with their release commands.
 #[derive(Default)]
-pub(super) struct Releases(Mutex<HashSet<ActionId>>);
+pub(crate) struct Releases(Mutex<HashSet<ActionId>>);
 
 struct Releasing {
     operations: Arc<Operations>,

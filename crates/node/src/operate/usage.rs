@@ -18,7 +18,7 @@ use super::{Operations, OperatorError};
 const MOST_ACTIONS: usize = 20_000;
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 
-pub(super) struct UsageBook {
+pub(crate) struct UsageBook {
     figures: Mutex<Figures>,
     /// Held while figures pass from `unwritten` into the files, and while both are read.
     files: Arc<tokio::sync::Mutex<UsageFiles>>,
@@ -31,7 +31,7 @@ struct Figures {
 }
 
 impl UsageBook {
-    pub(super) fn new(data_dir: &Path) -> Self {
+    pub(crate) fn new(data_dir: &Path) -> Self {
         Self { figures: Mutex::default(), files: Arc::new(UsageFiles::new(data_dir.join("usage")).into()) }
     }
 }
