@@ -1,6 +1,5 @@
 //! Exit codes, errors and hints of the commands.
 
-use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
@@ -40,19 +39,25 @@ impl From<Exit> for ExitCode {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
-    Client(ClientError),
+    #[error(transparent)]
+    Client(#[from] ClientError),
     /// A client error with a command-specific hint.
+    #[error("{0}")]
     Hinted(ClientError, String),
+    #[error("{0}")]
     Usage(String),
     /// A conflict with existing state.
+    #[error("{0}")]
     Conflict(String),
+    #[error("{0}")]
     Unavailable(String),
     /// A file or input that can't be used.
+    #[error("{0}")]
     Input(String),
-    /// Standard output can't be written.
-    Output(io::Error),
+    #[error("standard output can't be written: {0}")]
+    Output(#[from] io::Error),
 }
 
 impl CommandError {
@@ -100,31 +105,5 @@ impl<T, E: Into<CommandError>> HintOn<T> for Result<T, E> {
             CommandError::Client(e) if e.status() == Some(status) => CommandError::Hinted(e, hint()),
             other => other,
         })
-    }
-}
-
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Client(e) | Self::Hinted(e, _) => e.fmt(f),
-            Self::Usage(message) | Self::Conflict(message) | Self::Unavailable(message) | Self::Input(message) => {
-                f.write_str(message)
-            }
-            Self::Output(e) => write!(f, "standard output can't be written: {e}"),
-        }
-    }
-}
-
-impl std::error::Error for CommandError {}
-
-impl From<ClientError> for CommandError {
-    fn from(error: ClientError) -> Self {
-        Self::Client(error)
-    }
-}
-
-impl From<io::Error> for CommandError {
-    fn from(error: io::Error) -> Self {
-        Self::Output(error)
     }
 }

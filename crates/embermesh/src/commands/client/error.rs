@@ -1,7 +1,6 @@
 //! Errors of requests to a node, with their hints and exit codes.
 
 use std::error::Error;
-use std::fmt;
 use std::io;
 use std::time::Duration;
 
@@ -16,9 +15,10 @@ use crate::commands::output::human_duration;
 /// An error message shows at most this much of a non-JSON body.
 const EXCERPT_CHARS: usize = 200;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ClientError {
     /// The TLS handshake failed, so nothing was sent.
+    #[error("no TLS connection to {base}: {cause}")]
     Tls {
         base: String,
         cause: String,
@@ -27,38 +27,24 @@ pub(crate) enum ClientError {
         lacks_name: bool,
     },
     /// No connection: nothing was sent.
-    Connect {
-        base: String,
-        cause: String,
-        refused: bool,
-    },
+    #[error("no connection to {base}: {cause}")]
+    Connect { base: String, cause: String, refused: bool },
     /// The request timed out. It may still have taken effect.
-    Deadline {
-        base: String,
-        after: Duration,
-    },
+    #[error("no answer from {base} within {}", human_duration(*after))]
+    Deadline { base: String, after: Duration },
     /// The connection broke before the response was complete. The request may still have taken effect.
-    Broken {
-        base: String,
-        cause: String,
-    },
+    #[error("{base} broke the connection off: {cause}")]
+    Broken { base: String, cause: String },
     /// The node responded with an error status.
-    Api {
-        status: StatusCode,
-        error: String,
-        code: Option<String>,
-        retry_after: Option<Duration>,
-    },
+    #[error("{error} ({})", status.as_u16())]
+    Api { status: StatusCode, error: String, code: Option<String>, retry_after: Option<Duration> },
     /// The response does not have the API's format.
-    Malformed {
-        base: String,
-        detail: String,
-    },
-    TooLarge {
-        base: String,
-        limit_bytes: usize,
-    },
+    #[error("{}", malformed(base, detail))]
+    Malformed { base: String, detail: String },
+    #[error("the answer of {base} is larger than {} MB", *limit_bytes >> 20)]
+    TooLarge { base: String, limit_bytes: usize },
     /// The request could not be built.
+    #[error("{0}")]
     NotSent(String),
 }
 
@@ -184,27 +170,12 @@ impl ClientError {
     }
 }
 
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tls { base, cause, .. } => write!(f, "no TLS connection to {base}: {cause}"),
-            Self::Connect { base, cause, .. } => write!(f, "no connection to {base}: {cause}"),
-            Self::Deadline { base, after } => {
-                write!(f, "no answer from {base} within {}", human_duration(*after))
-            }
-            Self::Broken { base, cause } => write!(f, "{base} broke the connection off: {cause}"),
-            Self::Api { status, error, .. } => write!(f, "{error} ({})", status.as_u16()),
-            Self::Malformed { base, detail } if base.is_empty() => write!(f, "the node's answer is {detail}"),
-            Self::Malformed { base, detail } => write!(f, "the answer of {base} is malformed: {detail}"),
-            Self::TooLarge { base, limit_bytes } => {
-                write!(f, "the answer of {base} is larger than {} MB", limit_bytes >> 20)
-            }
-            Self::NotSent(why) => f.write_str(why),
-        }
+fn malformed(base: &str, detail: &str) -> String {
+    match base {
+        "" => format!("the node's answer is {detail}"),
+        base => format!("the answer of {base} is malformed: {detail}"),
     }
 }
-
-impl Error for ClientError {}
 
 fn chain<'a>(error: &'a (dyn Error + 'static)) -> Vec<&'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |e| (*e).source()).collect()
