@@ -209,7 +209,7 @@ async fn list(client: &Client, args: &ListArgs, output: &mut Output<'_>) -> Resu
 
 async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let path = format!("{}?code=false", path(&args.name));
-    let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok();
+    let answer = client.delete(&path).await;
     let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     referrers::tell_of_deleted(client, "action", &args.name, output).await;
     if answer.parse::<Value>().is_ok_and(|action| action["exec"]["service"]["volume"].is_object()) {

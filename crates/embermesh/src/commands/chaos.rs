@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use embermesh_chaos::fault::{Way, word};
 use embermesh_types::fault_api::{Direction, FaultsRequest, FaultsView, LinkFaultView};
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 
 use super::error::HintOn;
 use super::intent::confirm;
@@ -71,7 +71,7 @@ fn link(peer: String, direction: Direction, way: Way) -> LinkFaultView {
 }
 
 async fn heal(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = client.send(Method::DELETE, PATH, None::<&()>, client.deadline()).await?.ok();
+    let answer = client.delete(PATH).await;
     let answer = answer.hint_on(StatusCode::FORBIDDEN, hint)?;
     confirm(&answer, output, || "all faults are healed".to_owned())
 }

@@ -21,14 +21,13 @@ use embermesh_types::trace::TraceParent;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{
-    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER, UPGRADE,
-};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -173,10 +172,8 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let request = self.request(method, path, body, "application/json")?;
         let call = async {
-            let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
-            let (status, headers) = (response.status(), response.headers().clone());
-            let body = self.read(response).await?;
-            Ok(Answer { status, retry_after: retry_after(&headers), unanswered: unanswered(&headers), body })
+            let response = self.http.request(request).await.map_err(|e| ClientError::from_call(&self.base.0, &e))?;
+            self.read(response).await
         };
         timeout(deadline, call).await.unwrap_or_else(|_| Err(self.too_late(deadline)))
     }
@@ -186,13 +183,11 @@ impl Client {
     pub(crate) async fn events(&self, path: &str) -> Result<EventStream, ClientError> {
         let request = self.request(Method::GET, path, None, "text/event-stream")?;
         let call = async {
-            let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
-            let (status, headers) = (response.status(), response.headers().clone());
-            if status.is_client_error() || status.is_server_error() {
-                let body = self.read(response).await?;
-                return Err(ClientError::from_answer(status, retry_after(&headers), &body));
+            let response = self.http.request(request).await.map_err(|e| ClientError::from_call(&self.base.0, &e))?;
+            if response.status().is_client_error() || response.status().is_server_error() {
+                return Err(self.read(response).await?.into_error());
             }
-            let kind = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
+            let kind = response.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("");
             if !kind.starts_with("text/event-stream") {
                 let detail = format!("expected text/event-stream, got `{kind}`");
                 return Err(ClientError::Malformed { base: self.base.to_string(), detail });
@@ -217,10 +212,9 @@ impl Client {
         let http =
             legacy::Client::builder(TokioExecutor::new()).build(Connector { resets: true, ..self.connector.clone() });
         let call = async {
-            let response = http.request(request).await.map_err(|e| self.call_failed(e))?;
-            let (status, headers) = (response.status(), response.headers().clone());
-            if status != StatusCode::SWITCHING_PROTOCOLS {
-                return Err(ClientError::from_answer(status, retry_after(&headers), &self.read(response).await?));
+            let response = http.request(request).await.map_err(|e| ClientError::from_call(&self.base.0, &e))?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(self.read(response).await?.into_error());
             }
             let malformed =
                 |error: hyper::Error| ClientError::Malformed { base: self.base.to_string(), detail: error.to_string() };
@@ -254,15 +248,17 @@ impl Client {
         builder.body(Full::new(body.map(|body| body.bytes).unwrap_or_default())).map_err(|e| not_sent(&e))
     }
 
-    async fn read(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {
-        match Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await {
-            Ok(body) => Ok(body.to_bytes()),
-            Err(e) => Err(ClientError::from_body(&self.base.to_string(), e.as_ref(), MAX_ANSWER_BYTES)),
-        }
-    }
-
-    fn call_failed(&self, error: legacy::Error) -> ClientError {
-        ClientError::from_call(&self.base.to_string(), &error)
+    async fn read(&self, response: Response<Incoming>) -> Result<Answer, ClientError> {
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_ANSWER_BYTES).collect().await;
+        let body = body.map_err(|e| ClientError::from_body(&self.base.0, e.as_ref(), MAX_ANSWER_BYTES))?.to_bytes();
+        let header = |name: &str| head.headers.get(name)?.to_str().ok();
+        Ok(Answer {
+            status: head.status,
+            retry_after: header("retry-after").and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs),
+            unanswered: header("x-embermesh-unanswered").map(|nodes| nodes.replace(',', ", ")),
+            body,
+        })
     }
 
     fn too_late(&self, deadline: Duration) -> ClientError {
@@ -380,23 +376,8 @@ impl fmt::Display for BaseUrl {
 
 /// Percent-encodes a path segment or a query value.
 pub(crate) fn encoded(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
-}
-
-fn unanswered(headers: &HeaderMap) -> Option<String> {
-    headers.get("x-embermesh-unanswered")?.to_str().ok().map(|nodes| nodes.replace(',', ", "))
-}
-
-fn retry_after(headers: &HeaderMap) -> Option<Duration> {
-    headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok().map(Duration::from_secs)
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

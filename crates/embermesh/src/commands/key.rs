@@ -1,7 +1,6 @@
 //! `embermesh key`: the API keys of a secured mesh.
 
 use embermesh_node::security::api_keys::views::{CreatedKey, KeyList, KeyRequest, KeyView, RevokedKey};
-use hyper::Method;
 use serde_json::json;
 
 use super::connect::Environment;
@@ -73,7 +72,7 @@ async fn revoke(
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     let path = format!("{KEYS}/{}", encoded(id));
-    let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok()?;
+    let answer = client.delete(&path).await?;
     let RevokedKey { id, unconfirmed } = answer.parse()?;
     output.answer(&answer.body, || format!("revoked key {id}"))?;
     let saved = environment.contexts_file.as_deref().and_then(|file| Contexts::load(file).ok()).unwrap_or_default();

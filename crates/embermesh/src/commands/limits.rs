@@ -50,7 +50,7 @@ pub(super) async fn run(
         LimitsCommand::Show { namespace } => namespace,
         LimitsCommand::List => return list(client, output).await,
     };
-    let answer = ask(client, Method::GET, &format!("{}/use", path(&namespace)), None).await?;
+    let answer = client.get(&format!("{}/use", path(&namespace))).await?;
     let shown: LimitsInUse = answer.parse()?;
     output.answer(&answer.body, || {
         format!("namespace {}, counted at {}\n{}", shown.namespace, shown.home, use_table(&shown))
@@ -61,7 +61,7 @@ pub(super) async fn run(
 
 pub(super) async fn usage(client: &Client, args: &UsageArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let since_ms = args.since.map_or(0, |since| wall_ms().saturating_sub(since.as_millis() as u64));
-    let answer = ask(client, Method::GET, &format!("/mesh/v1/usage?since={since_ms}"), None).await?;
+    let answer = client.get(&format!("/mesh/v1/usage?since={since_ms}")).await?;
     let usage: Usage = answer.parse()?;
     output.answer(&answer.body, || usage_tables(&usage))?;
     if !usage.unreachable.is_empty() {
@@ -82,18 +82,14 @@ async fn change(
     body: LimitsBody,
     output: &mut Output<'_>,
 ) -> Result<Answer, CommandError> {
-    let before: Parts = ask(client, Method::GET, &path(namespace), None).await?.parse()?;
-    let answer = ask(client, method, &path(namespace), Some(body)).await?;
+    let before: Parts = client.get(&path(namespace)).await?.parse()?;
+    let answer = client.send(method, &path(namespace), Some(&body), client.deadline()).await?.ok()?;
     before.tell_removed(&answer.parse()?, &format!("namespace {namespace}"), output);
     Ok(answer)
 }
 
-async fn ask(client: &Client, method: Method, path: &str, body: Option<LimitsBody>) -> Result<Answer, CommandError> {
-    Ok(client.send(method, path, body.as_ref(), client.deadline()).await?.ok()?)
-}
-
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = ask(client, Method::GET, "/mesh/v1/limits", None).await?;
+    let answer = client.get("/mesh/v1/limits").await?;
     let rows = answer.parse::<BTreeMap<String, LimitsBody>>()?.into_iter().map(|(namespace, body)| {
         let set = body.limits.iter().filter_map(|(name, most)| Some(format!("{name}={}", most.as_ref()?)));
         vec![namespace, set.collect::<Vec<_>>().join(" ")]

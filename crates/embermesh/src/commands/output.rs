@@ -31,12 +31,6 @@ pub(crate) struct Output<'a> {
     remarks: &'a mut (dyn Write + Send),
 }
 
-impl std::fmt::Debug for Output<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Output").field("format", &self.format).finish_non_exhaustive()
-    }
-}
-
 impl<'a> Output<'a> {
     pub(crate) fn new(
         format: Format,

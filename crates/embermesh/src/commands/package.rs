@@ -3,7 +3,7 @@
 use embermesh_node::actions::registry::Referrer;
 use embermesh_types::action::KeyValue;
 use embermesh_types::name::EntityName;
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -41,8 +41,7 @@ async fn create(
 ) -> Result<(), CommandError> {
     let binding = bound.map(|ActionName { namespace, name }| EntityName { namespace, name });
     let new = Change { binding, publish: args.shared, metadata: Metadata::of_package(&args.metadata, output)? };
-    let answer = client.send(Method::PUT, &path(&args.package.name), Some(&new), client.deadline()).await?;
-    show(&answer.ok()?, "created", output)
+    show(&client.put(&path(&args.package.name), &new).await?, "created", output)
 }
 
 async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
@@ -66,7 +65,7 @@ async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> 
     }
     let path = format!("{}?overwrite=true", path(name));
     let change = Change { binding: None, publish: args.shared, metadata };
-    let answer = client.send(Method::PUT, &path, Some(&change), client.deadline()).await?.ok()?;
+    let answer = client.put(&path, &change).await?;
     before.parse::<Parts>()?.tell_removed(&answer.parse()?, &format!("package {name}"), output);
     let Package { namespace, shared, .. } = before.parse()?;
     if shared && args.shared == Some(false) {
@@ -104,10 +103,8 @@ async fn delete(client: &Client, name: &ActionName, force: bool, output: &mut Ou
     // A binding shows the actions of its package, which stay. It can't be read if that package is gone.
     let before = if force { client.get(&path(name)).await.ok() } else { None };
     let before = before.and_then(|before| before.parse::<Package>().ok()).filter(|it| it.bound().is_none());
-    let answer =
-        client.send(Method::DELETE, &format!("{}?force={force}", path(name)), None::<&()>, client.deadline()).await?;
-    let answer =
-        answer.ok().hint_on(StatusCode::CONFLICT, || "--force deletes a package with its actions".to_owned())?;
+    let answer = client.delete(&format!("{}?force={force}", path(name))).await;
+    let answer = answer.hint_on(StatusCode::CONFLICT, || "--force deletes a package with its actions".to_owned())?;
     let contents = Parts::of(&json!({"actions": before.as_ref().map(Package::contents)}));
     contents.tell_removed(&Parts::default(), &format!("package {name}"), output);
     referrers::tell_of_deleted(client, "package", name, output).await;

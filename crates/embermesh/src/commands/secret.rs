@@ -6,7 +6,6 @@ use std::os::fd::AsFd as _;
 use embermesh_types::deploy_api::{SECRET_MAX_BYTES, SecretView, Secrets};
 use embermesh_types::text;
 use embermesh_types::variables::names_volume;
-use hyper::Method;
 use nix::poll::{PollFd, PollFlags, poll};
 use ratatui::termion::input::TermRead as _;
 use ratatui::termion::raw::IntoRawMode as _;
@@ -41,8 +40,7 @@ pub(super) async fn run(
                 output.remark("warning: a secret gets `$EMBERMESH_VOLUME` as plain text: give that path with --env");
             }
             let set_at = present.map(|it| utc(it.updated_ms));
-            let answer =
-                client.send(Method::PUT, &path, Some(&json!({"value": value})), client.deadline()).await?.ok()?;
+            let answer = client.put(&path, &json!({"value": value})).await?;
             let SecretView { name, actions, .. } = answer.parse()?;
             let earlier = Parts::of(&json!({"secret": {"set_at": set_at}}));
             earlier.tell_removed(&Parts::default(), &format!("secret {name}"), output);
@@ -59,7 +57,7 @@ pub(super) async fn run(
             output.answer(&answer.body, || table(&["SECRET", "UPDATED", "KEY", "ACTIONS"], rows))?;
         }
         SecretCommand::Delete(args) => {
-            client.send(Method::DELETE, &path_of(&args)?, None::<&()>, client.deadline()).await?.ok()?;
+            client.delete(&path_of(&args)?).await?;
             output.answer(json!({"deleted": args.name}).to_string().as_bytes(), || {
                 format!("deleted secret {}", args.name)
             })?;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use embermesh_node::security::trust::views::{Changed, NewToken, NodeRequest, RotateRequest, TrustView};
 use embermesh_node::security::trust::{Token, TokenTerms};
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 use serde_json::json;
 
 use super::{CommandError, Exit};
@@ -72,7 +72,7 @@ pub(super) async fn run(
 async fn token(client: &Client, command: TokenCommand, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     match command {
         TokenCommand::Create(args) => {
-            let answer = client.post(&format!("{TRUST}/tokens"), &TokenTerms::from(args.terms)).await?.ok()?;
+            let answer = client.post(&format!("{TRUST}/tokens"), &TokenTerms::from(args.terms)).await?;
             let NewToken { token, address, uses, expires_ms, .. } = answer.parse()?;
             output.answer(&answer.body, || if args.quiet { token } else { join_line(address, &token) })?;
             if !args.quiet {
@@ -80,7 +80,7 @@ async fn token(client: &Client, command: TokenCommand, output: &mut Output<'_>) 
             }
         }
         TokenCommand::List => {
-            let TrustView { tokens, .. } = client.get(TRUST).await?.ok()?.parse()?;
+            let TrustView { tokens, .. } = client.get(TRUST).await?.parse()?;
             let rows =
                 tokens.iter().map(|token| vec![token.id.clone(), token.uses_left.to_string(), utc(token.expires_ms)]);
             output.answer(json!({"tokens": tokens}).to_string().as_bytes(), || {
@@ -90,7 +90,7 @@ async fn token(client: &Client, command: TokenCommand, output: &mut Output<'_>) 
         TokenCommand::Revoke { id } => {
             let id = id.parse().map_or(id, |token: Token| token.id());
             let path = format!("{TRUST}/tokens/{}", encoded(&id));
-            let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok()?;
+            let answer = client.delete(&path).await?;
             output.answer(&answer.body, || format!("token {id} is revoked"))?;
         }
     }
@@ -107,7 +107,7 @@ pub(super) async fn invite(client: &Client, hosts: usize, output: &mut Output<'_
 }
 
 async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let answer = client.get(TRUST).await?.ok()?;
+    let answer = client.get(TRUST).await?;
     let view: TrustView = answer.parse()?;
     let state = match (view.ejected, view.open) {
         (true, _) => "this node was ejected",
@@ -130,7 +130,7 @@ async fn backup(client: &Client, file: &Path, overwrite: bool, output: &mut Outp
         let why = format!("{} is a folder: for a backup of the whole mesh, add --password-file FILE", file.display());
         return Err(CommandError::Usage(why));
     }
-    let answer = client.get(&format!("{TRUST}/backup")).await?.ok()?;
+    let answer = client.get(&format!("{TRUST}/backup")).await?;
     if file == Path::new("-") {
         output.line(&String::from_utf8_lossy(&answer.body))?;
     } else if file.exists() && !overwrite {
