@@ -34,12 +34,6 @@ pub(super) struct Spread {
     pub(super) failed: usize,
 }
 
-/// A peer's response to a request to store code.
-pub(super) enum Stored {
-    Yes,
-    NotNow,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Size {
     /// A peer that takes long has probably failed, so another is asked too.
@@ -48,8 +42,9 @@ pub(super) enum Size {
     Large,
 }
 
-/// Sends the requests in their order, until `copies` peers have the code or all were asked.
-pub(super) async fn spread(requests: Vec<BoxFuture<'_, Stored>>, copies: usize, size: Size) -> Spread {
+/// Sends the requests in their order, until `copies` peers have the code or all were asked. Each returns whether its peer
+/// has stored it.
+pub(super) async fn spread(requests: Vec<BoxFuture<'_, bool>>, copies: usize, size: Size) -> Spread {
     let (mut requests, mut asked) = (requests.into_iter(), FuturesUnordered::new());
     let (mut spread, mut silent, mut deadline) = (Spread::default(), 0, None);
     while spread.stored < copies {
@@ -60,8 +55,8 @@ pub(super) async fn spread(requests: Vec<BoxFuture<'_, Stored>>, copies: usize, 
         }
         asked.extend(requests.by_ref().take((copies + silent).saturating_sub(spread.stored + asked.len())));
         match timeout(SILENT, asked.next()).await {
-            Ok(Some(Stored::Yes)) => spread.stored += 1,
-            Ok(Some(Stored::NotNow)) => spread.failed += 1,
+            Ok(Some(true)) => spread.stored += 1,
+            Ok(Some(false)) => spread.failed += 1,
             Ok(None) => break,
             Err(_) if size == Size::Small => silent = (silent + 1).min(COPIES),
             Err(_) => {}
@@ -94,23 +89,21 @@ impl CodeFiles {
     }
 
     /// The peers that may be depots.
-    fn able_peers(&self) -> Vec<NodeId> {
+    pub(super) fn able_peers(&self) -> Vec<NodeId> {
         self.membership.peers().staying().into_keys().filter(|peer| !self.is_starved(peer)).collect()
     }
 
-    pub(super) fn is_starved(&self, peer: &NodeId) -> bool {
+    fn is_starved(&self, peer: &NodeId) -> bool {
         self.context.driver().look(|core| core.verdicts().is_starved(peer))
     }
 
-    async fn ask_to_store(&self, hash: &str, peer: &NodeId, client: &Client) -> Stored {
+    async fn ask_to_store(&self, hash: &str, peer: &NodeId, client: &Client) -> bool {
         let message = v1::KeepCodeRequest { hash: hash.to_owned(), from: self.context.id().to_string() };
-        match client.clone().keep_code(message).await {
-            Ok(_) => Stored::Yes,
-            Err(status) => {
-                tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not store a copy of code");
-                Stored::NotNow
-            }
+        let reply = client.clone().keep_code(message).await;
+        if let Err(status) = &reply {
+            tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not store a copy of code");
         }
+        reply.is_ok()
     }
 
     /// Fetches the copies assigned to this node whenever the membership or the actions change.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::{BundleUse, Bundles};
-use crate::code::copies::{Size, Spread, Stored, spread};
+use crate::code::copies::{Size, Spread, spread};
 use crate::code::{SILENT, Unavailable};
 use crate::peers::convert;
 
@@ -83,12 +83,6 @@ impl Bundles {
         join_all(asked).await.iter().flatten().filter(|reply| reply.is_kept).count() > COPIES / 2
     }
 
-    /// The peers that may be depots.
-    pub(super) fn able_peers(&self) -> Vec<NodeId> {
-        let able = self.files.membership.peers().folders(|peer| peer.stays());
-        able.into_keys().filter(|peer| !self.files.is_starved(peer)).collect()
-    }
-
     pub(super) async fn in_use(&self) -> Result<BTreeMap<BundleId, BundleUse>, Unavailable> {
         let uses = self.uses.clone();
         self.files.on_disk(move |_| Ok(uses.bundles_in_use())).await
@@ -102,7 +96,7 @@ impl Bundles {
 
     async fn fetch_missing(self: &Arc<Self>) -> bool {
         let Ok(in_use) = self.newest_first().await else { return false };
-        let (peers, mut has_all) = (self.able_peers(), true);
+        let (peers, mut has_all) = (self.files.able_peers(), true);
         for (id, used) in in_use {
             if !self.is_depot(&used, &peers) || self.is_whole(&id) {
                 continue;
@@ -124,17 +118,17 @@ impl Bundles {
     }
 
     async fn spread(&self, id: &BundleId, action: &str, copies: usize) -> Spread {
-        let peers = self.able_peers();
+        let peers = self.files.able_peers();
         let requests = in_order(action, &peers).into_iter().map(|peer| self.ask_to_keep(id, peer).boxed()).collect();
         spread(requests, copies, Size::Large).await
     }
 
-    async fn ask_to_keep(&self, id: &BundleId, peer: &NodeId) -> Stored {
+    async fn ask_to_keep(&self, id: &BundleId, peer: &NodeId) -> bool {
         let mut least_bytes = None;
         let mut progressed = Instant::now();
         while progressed.elapsed() < STALLED {
             match self.ask_once(id, peer).await {
-                Ok(reply) if reply.is_kept => return Stored::Yes,
+                Ok(reply) if reply.is_kept => return true,
                 Ok(reply) if reply.missing_bytes == UNKNOWN_ON_WIRE => {}
                 Ok(reply) if least_bytes.is_none_or(|least| reply.missing_bytes < least) => {
                     least_bytes = Some(reply.missing_bytes);
@@ -147,7 +141,7 @@ impl Bundles {
                 }
             }
         }
-        Stored::NotNow
+        false
     }
 
     async fn ask_once(&self, id: &BundleId, peer: &NodeId) -> Result<v1::KeepBundleReply, Status> {

@@ -134,7 +134,7 @@ impl Bundles {
     }
 
     async fn spares(&self) -> Result<BTreeSet<BundleId>, Unavailable> {
-        let (mut copies, peers) = (Vec::from_iter(self.in_use().await?), self.able_peers());
+        let (mut copies, peers) = (Vec::from_iter(self.in_use().await?), self.files.able_peers());
         copies.retain(|(id, used)| {
             used.is_published && !self.is_depot(used, &peers) && self.store().bundle(id).is_some()
         });
