@@ -8,11 +8,10 @@ use embermesh_types::requests::MOST_LISTED;
 use http::StatusCode;
 
 use super::activations::activation_id;
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, json, json_large};
 use super::{Shared, actions, mesh};
 use crate::activations::records::{Gathered, Scope, Sought};
-use crate::operate::OperatorError;
 
 const USUALLY_LISTED: u32 = 30;
 
@@ -25,19 +24,18 @@ struct Cancel {
 
 pub(super) async fn cancel(front: Shared, mut request: Request) -> Answer {
     let (Cancel { activation, action }, namespace) = (mesh::body(&mut request).await?, request.namespace()?);
-    let refuse = |why: String| Err(OperatorError::BadRequest(why).into());
     let calls = match (activation, action) {
         (Some(id), None) => Calls::One(activation_id(&id)?),
         (None, Some(name)) => {
             let action = actions::resolve(&front, namespace, &name).await?.action;
             if !action.kind.has_containers() || action.namespace != namespace || action.name != name {
-                return refuse(format!(
+                return Err(bad_request(format!(
                     "`{name}` is a sequence or bound, and has no queue of its own: name the action that it calls"
-                ));
+                )));
             }
             Calls::Backlog(name)
         }
-        _ => return refuse("give either `activation`, an id, or `action`, a name".to_owned()),
+        _ => return Err(bad_request("give either `activation`, an id, or `action`, a name")),
     };
     let _turn = front.surveys.turn(request.grant()?).await?;
     json(StatusCode::OK, &front.node.operations.cancel(namespace, calls).await)
@@ -62,13 +60,13 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
     let (namespace, query) = (request.namespace()?, request.query());
-    let name = query.text("service")?.ok_or_else(|| OperatorError::BadRequest("give `service`, a name".to_owned()))?;
+    let name = request.service()?;
     let action = actions::resolve(&front, namespace, &name).await.map(|target| target.action);
     if action.as_ref().is_ok_and(|action| action.service().is_none() || action.namespace != namespace) {
         let why = format!(
             "`{name}` is no service of this namespace: `embermesh activation poll {name}` shows a function's logs"
         );
-        return Err(OperatorError::BadRequest(why).into());
+        return Err(bad_request(why));
     }
     let service = ActionId::new(namespace, action.as_ref().map_or(&*name, |action| &*action.name));
     let after = query.text("after")?.unwrap_or_default();
@@ -84,13 +82,13 @@ pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn requests(front: Shared, request: Request) -> Answer {
     let (namespace, query) = (request.namespace()?, request.query());
-    let name = query.text("service")?.ok_or_else(|| OperatorError::BadRequest("give `service`, a name".to_owned()))?;
+    let name = request.service()?;
     let action = actions::resolve(&front, namespace, &name).await?.action;
     if action.service().is_none() || action.namespace != namespace {
         let why = format!(
             "`{name}` is no service of this namespace: `embermesh activation list {name}` shows a function's calls"
         );
-        return Err(OperatorError::BadRequest(why).into());
+        return Err(bad_request(why));
     }
     let command = RequestsCommand {
         namespace: action.namespace.clone(),

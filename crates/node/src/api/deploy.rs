@@ -6,12 +6,12 @@ use embermesh_host::blocking::aside;
 use embermesh_types::deploy_api::{History, Rollback};
 use http::StatusCode;
 
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, json};
 use super::{Shared, actions, deploy_volumes, entities, mesh};
 use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, Draft, RegistryError};
-use crate::operate::{OperatorError, Trial};
+use crate::operate::Trial;
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
@@ -60,7 +60,7 @@ pub(super) async fn restart(front: Shared, request: Request) -> Answer {
     let newest = newest(&front, &request).await?;
     if !newest.kind.has_containers() {
         let why = format!("`{}` has no containers of its own: restart the actions that it calls", newest.name);
-        return Err(OperatorError::BadRequest(why).into());
+        return Err(bad_request(why));
     }
     let force = request.query().flag("force", false)?;
     if !force {

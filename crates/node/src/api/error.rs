@@ -321,6 +321,10 @@ impl ApiError {
     }
 }
 
+pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
+    OperatorError::BadRequest(why.into()).into()
+}
+
 /// The end of the message for an unknown activation. It names any nodes that did not respond.
 fn unanswered_note(unanswered: &[NodeId]) -> String {
     if unanswered.is_empty() {

@@ -3,38 +3,32 @@
 use embermesh_http::Response;
 use embermesh_http::exec::{Command, PROTOCOL};
 
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request};
 use super::{Shared, actions, mesh};
 use crate::operate::OperatorError;
 use crate::services::{Error, Exec, Target};
 
 pub(super) async fn exec(front: Shared, mut request: Request) -> Answer {
-    if !request.headers().text("upgrade").is_some_and(|protocol| protocol.eq_ignore_ascii_case(PROTOCOL)) {
-        return Err(bad(format!(
-            "the request lacks `Upgrade: {PROTOCOL}`: use `embermesh exec`, and have a proxy pass that header on, as for WebSockets"
-        )));
-    }
+    request.check_upgrade(PROTOCOL, "exec")?;
     let command: Command = mesh::body(&mut request).await?;
     let (namespace, query) = (request.namespace()?, request.query());
-    let name = query.text("service")?.ok_or_else(|| bad("give `service`, a name".to_owned()))?;
+    let name = request.service()?;
     let action = actions::resolve(&front, namespace, &name).await?.action;
     if action.service().is_none() || action.namespace != namespace {
-        return Err(bad(format!("`{name}` is no service of this namespace, and only services run commands")));
+        return Err(bad_request(format!("`{name}` is no service of this namespace, and only services run commands")));
     }
     let target = match (query.flag("fresh", false)?, query.text("container")?) {
-        (true, Some(_)) => return Err(bad("give either `fresh` or `container`".to_owned())),
+        (true, Some(_)) => return Err(bad_request("give either `fresh` or `container`")),
         (true, None) => Target::Fresh,
         (false, None) => Target::Any,
-        (false, Some(id)) => Target::Container(id.parse().map_err(|_| bad(format!("`{id}` is no container's id")))?),
+        (false, Some(id)) => {
+            Target::Container(id.parse().map_err(|_| bad_request(format!("`{id}` is no container's id")))?)
+        }
     };
     let exec = Exec { command, key: request.caller()?.key_name(), target };
     let session = Box::pin(front.node.services.exec(&action, exec)).await.map_err(refusal)?;
     Ok(Response::upgrade(PROTOCOL, Box::new(|caller| Box::pin(session.attend(caller)))))
-}
-
-fn bad(why: String) -> ApiError {
-    OperatorError::BadRequest(why).into()
 }
 
 fn refusal(error: Error) -> ApiError {

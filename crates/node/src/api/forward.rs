@@ -3,24 +3,19 @@
 use embermesh_http::Response;
 use embermesh_types::service::FORWARD_PROTOCOL;
 
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request};
 use super::{Shared, actions};
 use crate::operate::OperatorError;
 use crate::services::Error;
 
 pub(super) async fn forward(front: Shared, request: Request) -> Answer {
-    let bad = |why: String| ApiError::from(OperatorError::BadRequest(why));
-    if !request.headers().text("upgrade").is_some_and(|protocol| protocol.eq_ignore_ascii_case(FORWARD_PROTOCOL)) {
-        return Err(bad(format!(
-            "the request lacks `Upgrade: {FORWARD_PROTOCOL}`: use `embermesh forward`, and have a proxy pass that header on, as for WebSockets"
-        )));
-    }
+    request.check_upgrade(FORWARD_PROTOCOL, "forward")?;
     let namespace = request.namespace()?;
-    let name = request.query().text("service")?.ok_or_else(|| bad("give `service`, a name".to_owned()))?;
+    let name = request.service()?;
     let action = actions::resolve(&front, namespace, &name).await?.action;
     if action.internal_host().is_none() || action.namespace != namespace {
-        return Err(bad(format!("`{name}` is no TCP service of this namespace")));
+        return Err(bad_request(format!("`{name}` is no TCP service of this namespace")));
     }
     let opened = Box::pin(front.node.services.connect(&action, None)).await.map_err(|error| match error {
         Error::Refused(error) => ApiError::from(error),

@@ -8,7 +8,7 @@ use embermesh_host::detached::Detached;
 use http::StatusCode;
 
 use super::Shared;
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, json, real_namespace, with_body};
 use super::trust::{read, secured};
 use crate::actions::registry::check_name;
@@ -33,7 +33,7 @@ pub(super) async fn create(front: Shared, request: Request) -> Answer {
     check_name("namespace", &namespace)?;
     if comment.len() > MAX_COMMENT_BYTES {
         let why = format!("the comment has {} bytes: shorten it to {MAX_COMMENT_BYTES}", comment.len());
-        return Err(OperatorError::BadRequest(why).into());
+        return Err(bad_request(why));
     }
     let grant = grant_of(real_namespace(&namespace, &creator.grant.namespace), rights, &visit)?;
     let plain = PlainKey::random().map_err(|error| OperatorError::Unavailable(error.to_string()))?;
@@ -70,13 +70,11 @@ fn grant_of(namespace: &str, rights: BTreeSet<Right>, visit: &[String]) -> Resul
         return Ok(Grant::new(namespace, rights));
     }
     if !rights.is_empty() {
-        return Err(
-            OperatorError::BadRequest("a key with `visit` has no rights: leave `rights` empty".to_owned()).into()
-        );
+        return Err(bad_request("a key with `visit` has no rights: leave `rights` empty"));
     }
     if visit.join(",").len() > MAX_VISIT_BYTES {
         let why = format!("the names of the services have over {MAX_VISIT_BYTES} bytes: make several keys");
-        return Err(OperatorError::BadRequest(why).into());
+        return Err(bad_request(why));
     }
     for part in visit.iter().flat_map(|name| name.splitn(2, '/')) {
         check_name("service", part)?;

@@ -111,7 +111,6 @@ mod web;
 pub use crate::certificates::pem::CertificateError;
 use acceptor::Acceptor;
 pub(crate) use acceptor::{TLS_HANDSHAKE, is_remote};
-use access::Guard;
 pub(crate) use certificate::ApiCertificate;
 pub(crate) use crowd::Crowd;
 use request::ApiState;
@@ -175,16 +174,8 @@ type Shared = Arc<Front>;
 
 impl Front {
     fn new(node: Backend, local_pages_only: bool) -> Self {
-        let state = match node.security.authenticator().cloned() {
-            Some(authenticator) => {
-                ApiState::secured(Guard { authenticator, refusals: node.context.metrics().api_refusals.clone() })
-            }
-            None => ApiState::new(local_pages_only)
-                .with_names(&node.context.config().listen.names)
-                .with_catalog(node.actions.catalog().clone()),
-        };
         Self {
-            state: state.with_rooms(node.rooms.clone()).with_tenants(node.actions.tenants().clone()),
+            state: ApiState::of(&node, local_pages_only),
             node,
             uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
             piece_turns: bundles::Turns::new(),

@@ -13,9 +13,8 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, apart_if, json, real_namespace};
-use crate::operate::OperatorError;
 use crate::telemetry::call_book::MOST_MINUTES;
 
 /// Further scopes are surveyed for each request.
@@ -35,7 +34,7 @@ pub(super) async fn overview(front: Shared, request: Request) -> Answer {
     let (page, filter) = (query.page()?, query.text("filter")?.unwrap_or_default().trim().to_lowercase());
     let sort = query.text("sort")?.unwrap_or(SORTS[0].into()).into_owned();
     if !SORTS.contains(&sort.as_str()) {
-        return Err(OperatorError::BadRequest(format!("`sort` is `{sort}`: use one of {}", SORTS.join(", "))).into());
+        return Err(bad_request(format!("`sort` is `{sort}`: use one of {}", SORTS.join(", "))));
     }
     let kept = front.overviews.of(&scope);
     let survey = async {

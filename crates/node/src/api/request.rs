@@ -17,11 +17,12 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::Backend;
 use super::acceptor::Peer;
 use super::access::{AccessError, Guard};
 use super::body::{self, Intake};
 use super::content;
-use super::error::ApiError;
+use super::error::{ApiError, bad_request};
 use super::query::Query;
 use super::room::{Booking, Rooms};
 use crate::actions::catalog::Catalog;
@@ -118,16 +119,19 @@ impl ApiState {
         }
     }
 
-    pub(super) fn with_rooms(self, rooms: Arc<Rooms>) -> Self {
-        Self { rooms, ..self }
-    }
-
-    pub(super) fn with_catalog(self, catalog: Arc<Catalog>) -> Self {
-        Self { catalog: Some(catalog), ..self }
-    }
-
-    pub(super) fn with_tenants(self, tenants: Arc<Tenants>) -> Self {
-        Self { tenants: Some(tenants), ..self }
+    pub(super) fn of(node: &Backend, local_pages_only: bool) -> Self {
+        let refusals = node.context.metrics().api_refusals.clone();
+        let guard = node.security.authenticator().cloned().map(|authenticator| Guard { authenticator, refusals });
+        // In a secured mesh, pages of other sites need a key like everybody else, so they are not told apart.
+        let local_pages_only = local_pages_only && guard.is_none();
+        Self {
+            names: node.context.config().listen.names.clone(),
+            guard,
+            rooms: node.rooms.clone(),
+            tenants: Some(node.actions.tenants().clone()),
+            catalog: Some(node.actions.catalog().clone()),
+            ..Self::new(local_pages_only)
+        }
     }
 
     pub(super) fn has_tenants(&self) -> bool {
@@ -148,15 +152,6 @@ impl ApiState {
         if let (Some(tenants), ApiError::Invoke(InvokeError::Throttled(refusal))) = (&self.tenants, error) {
             tenants.pace_refusal(&refusal.namespace, body_bytes.unwrap_or(0)).await;
         }
-    }
-
-    pub(super) fn with_names(self, names: &[String]) -> Self {
-        Self { names: names.to_vec(), ..self }
-    }
-
-    /// Pages of other sites need a key like everybody else, so they are not told apart.
-    pub(super) fn secured(guard: Guard) -> Self {
-        Self { guard: Some(guard), ..Self::new(false) }
     }
 
     /// Cancelled when the server shuts down, to close endless response streams.
@@ -276,6 +271,21 @@ impl Request {
     /// The body's length, if the client declared it and the body is not compressed.
     pub(super) fn announced_bytes(&self) -> Option<u64> {
         self.http.body.announced_bytes().filter(|_| !self.is_encoded())
+    }
+
+    /// Fails unless the request asks for the protocol that `embermesh COMMAND` speaks.
+    pub(super) fn check_upgrade(&self, protocol: &str, command: &str) -> Result<(), ApiError> {
+        if self.headers().text("upgrade").is_some_and(|asked| asked.eq_ignore_ascii_case(protocol)) {
+            return Ok(());
+        }
+        Err(bad_request(format!(
+            "the request lacks `Upgrade: {protocol}`: use `embermesh {command}`, and have a proxy pass that header on, as for WebSockets"
+        )))
+    }
+
+    /// The name in the query's `service`.
+    pub(super) fn service(&self) -> Result<Cow<'_, str>, ApiError> {
+        self.query().text("service")?.ok_or_else(|| bad_request("give `service`, a name"))
     }
 
     pub(super) fn is_encoded(&self) -> bool {
