@@ -36,10 +36,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 /// The active faults of this node.
 #[derive(Debug)]
 pub struct Faults {
-    links: Mutex<BTreeMap<SocketAddr, LinkFault>>,
-    engine_stalled: AtomicBool,
-    runtime_broken: AtomicBool,
-    clock: Clock,
+    pub(super) links: Mutex<BTreeMap<SocketAddr, LinkFault>>,
+    pub(super) engine_stalled: AtomicBool,
+    pub(super) runtime_broken: AtomicBool,
+    pub(super) clock: Clock,
     rng: Mutex<Rng>,
     pub(crate) messages: Arc<MessageFaults>,
     pub(crate) servers: Mutex<servers::Servers>,
@@ -107,44 +107,16 @@ impl Faults {
         }
     }
 
-    pub(crate) fn set_drift(&self, ppm: i64) {
-        self.clock.set_drift(ppm);
-    }
-
-    pub(crate) fn stall_engine(&self, stalled: bool) {
-        self.engine_stalled.store(stalled, Ordering::Relaxed);
-    }
-
-    pub(crate) fn break_runtime(&self, is_broken: bool) {
-        self.runtime_broken.store(is_broken, Ordering::Relaxed);
-    }
-
     /// Clears all faults, including the clock's drift.
     pub(crate) fn heal(&self) {
         self.links.lock().clear();
         self.messages.set(Vec::new());
         self.set_traps(Vec::new());
         self.servers.lock().set(Vec::new());
-        self.stall_engine(false);
-        self.break_runtime(false);
-        self.set_drift(0);
+        self.engine_stalled.store(false, Ordering::Relaxed);
+        self.runtime_broken.store(false, Ordering::Relaxed);
+        self.clock.set_drift(0);
         self.clock.set_shift(0);
-    }
-
-    pub(crate) fn link_faults(&self) -> BTreeMap<SocketAddr, LinkFault> {
-        self.links.lock().clone()
-    }
-
-    pub(crate) fn drift_ppm(&self) -> i64 {
-        self.clock.drift_ppm()
-    }
-
-    pub(crate) fn engine_stalled(&self) -> bool {
-        self.engine_stalled.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn runtime_broken(&self) -> bool {
-        self.runtime_broken.load(Ordering::Relaxed)
     }
 
     fn direction(&self, peer: SocketAddr, way: Way) -> Direction {
@@ -197,7 +169,7 @@ mod tests {
         assert_eq!(faults.fate(peer(), Way::Receive).copies, 1);
         faults.heal();
         assert_eq!(faults.fate(peer(), Way::Send).copies, 1);
-        assert!(faults.link_faults().is_empty());
+        assert!(faults.links.lock().is_empty());
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use embermesh_types::fault_api;
 
@@ -20,16 +21,16 @@ impl Operations {
     /// The faults currently injected at this node.
     pub(crate) fn injected_faults(&self) -> Result<fault_api::FaultsView, OperatorError> {
         let faults = self.fault_injection()?;
-        let links = faults.link_faults().into_iter().map(|(peer, fault)| fault_api::LinkFaultView {
+        let links = faults.links.lock().clone().into_iter().map(|(peer, fault)| fault_api::LinkFaultView {
             peer: peer.to_string(),
             send: fault.send,
             receive: fault.receive,
         });
         Ok(fault_api::FaultsView {
             links: links.collect(),
-            engine_stalled: faults.engine_stalled(),
-            runtime_broken: faults.runtime_broken(),
-            clock_drift_ppm: faults.drift_ppm(),
+            engine_stalled: faults.engine_stalled.load(Ordering::Relaxed),
+            runtime_broken: faults.runtime_broken.load(Ordering::Relaxed),
+            clock_drift_ppm: faults.clock.drift_ppm(),
             clock_shift_s: Some(self.context.driver().clock.shift_s()).filter(|seconds| *seconds != 0),
             messages: faults.messages.all(),
             idle_messages: faults.messages.idle(),
@@ -79,13 +80,13 @@ impl Operations {
             self.context.driver().clock.set_shift(seconds);
         }
         if let Some(stalled) = request.engine_stalled {
-            faults.stall_engine(stalled);
+            faults.engine_stalled.store(stalled, Ordering::Relaxed);
         }
         if let Some(is_broken) = request.runtime_broken.or(request.engine_stalled.and(Some(false))) {
-            faults.break_runtime(is_broken);
+            faults.runtime_broken.store(is_broken, Ordering::Relaxed);
         }
         if let Some(ppm) = request.clock_drift_ppm {
-            faults.set_drift(ppm);
+            faults.clock.set_drift(ppm);
             self.context.driver().clock_changed();
         }
         tracing::warn!(faults = ?self.injected_faults()?, "the injected faults were changed");

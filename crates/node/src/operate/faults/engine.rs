@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -31,11 +32,11 @@ pub(super) struct FaultyEngine {
 impl FaultyEngine {
     fn check_runtime(&self) -> Result<(), EngineError> {
         let broken = || EngineError::Refused("an injected fault has broken this host's runtimes".to_owned());
-        if self.faults.runtime_broken() { Err(broken()) } else { Ok(()) }
+        if self.faults.runtime_broken.load(Ordering::Relaxed) { Err(broken()) } else { Ok(()) }
     }
 
     async fn goes_on(&self) {
-        while self.faults.engine_stalled() {
+        while self.faults.engine_stalled.load(Ordering::Relaxed) {
             sleep(LOOK_AGAIN).await;
         }
     }

@@ -1,11 +1,11 @@
 //! Faults on this node's outgoing TCP connections. A cut connection hangs, as with a lost route, until a keep-alive or
 //! a deadline detects it.
 
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::{fmt, io};
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -15,15 +15,10 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use super::{Faults, LOOK_AGAIN, Way};
 use crate::peers::net::{Listener, Net, Stream};
 
+#[derive(Debug)]
 pub(super) struct FaultyNet {
     pub(super) inner: Arc<dyn Net>,
     pub(super) faults: Arc<Faults>,
-}
-
-impl fmt::Debug for FaultyNet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("FaultyNet").field(&self.inner).finish()
-    }
 }
 
 #[async_trait]
