@@ -398,6 +398,15 @@ pub(crate) fn never_sent(status: &tonic::Status) -> bool {
     false
 }
 
+/// The message that a peer replies with, unless that takes longer than `patience`.
+pub(crate) async fn reply_within<T>(
+    patience: Duration,
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, tonic::Status> {
+    let late = |_| tonic::Status::deadline_exceeded("the peer did not answer");
+    Ok(tokio::time::timeout(patience, call).await.map_err(late)??.into_inner())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

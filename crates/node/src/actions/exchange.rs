@@ -11,14 +11,14 @@ use std::time::Duration;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_proto::v1;
 use embermesh_types::action::EntryRevision;
-use tokio::time::{Instant, timeout};
-use tonic::{Response, Status};
+use tokio::time::Instant;
+use tonic::Status;
 
 use super::registry::hash_tree::{FAN_OUT, parts_of};
 use super::registry::{Registry, SummaryItem, wire};
 use super::{Actions, LOOK_UP};
 use crate::actions::registry::entity::Entity;
-use crate::peers::{Client, MAX_MESSAGE_BYTES};
+use crate::peers::{Client, MAX_MESSAGE_BYTES, reply_within};
 
 const ANSWER: Duration = LOOK_UP.saturating_mul(5);
 /// Limits of one message, in entries and in bytes. Remaining entries go into the next message.
@@ -88,7 +88,9 @@ impl Actions {
 
     /// The buckets of these groups, or without groups the groups, whose digests differ at the peer.
     async fn differing(&self, client: &mut Client, groups: &[u32]) -> Result<Vec<u32>, Status> {
-        let theirs = answer(client.action_digests(v1::ActionDigestsRequest { groups: groups.to_vec() })).await?.digests;
+        let theirs = reply_within(ANSWER, client.action_digests(v1::ActionDigestsRequest { groups: groups.to_vec() }))
+            .await?
+            .digests;
         let digests = self.registry().digests(groups).into_iter().zip(theirs);
         Ok(parts_of(groups).zip(digests).filter(|(_, (own, theirs))| own != theirs).map(|(part, _)| part).collect())
     }
@@ -102,7 +104,7 @@ impl Actions {
                 let known = registry.summary(&buckets).into_iter().map(known_message).collect();
                 v1::SyncActionsRequest { known, entries, buckets }
             });
-            let reply = answer(client.sync_actions(message.await?)).await?;
+            let reply = reply_within(ANSWER, client.sync_actions(message.await?)).await?;
             // A peer that requests an entry twice can't store it: the peer does not know its kind, or is full.
             let wanted = Vec::from_iter(reply.wanted.into_iter().map(summary_item).filter(|item| !sent.contains(item)));
             let learned = self.merge_entries(reply.entries).await;
@@ -187,8 +189,4 @@ fn check_numbers(field: &str, numbers: &[u32], end: u32) -> Result<(), Status> {
         true => Ok(()),
         false => Err(Status::invalid_argument(format!("`{field}` has to have rising numbers below {end}"))),
     }
-}
-
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Status> {
-    Ok(timeout(ANSWER, call).await.map_err(|_| Status::deadline_exceeded("the peer did not answer"))??.into_inner())
 }

@@ -1,5 +1,6 @@
 //! Starts a node: builds its parts, listens, joins the mesh and resumes pending work.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -419,21 +420,13 @@ impl Parts {
         certificate: Option<ApiCertificate>,
     ) {
         let lifecycle = self.context.lifecycle();
-        let serving = mesh_port::serve(self.clone(), mesh, lifecycle.stop_signal());
-        lifecycle.track(async move {
-            if let Err(error) = vital(Box::pin(serving)).await {
-                tracing::error!(%error, "the mesh port is no longer served");
-                supervision::fail();
-            }
-        });
+        lifecycle.track(keep_serving(
+            "the mesh port",
+            Box::pin(mesh_port::serve(self.clone(), mesh, lifecycle.stop_signal())),
+        ));
         if let Some(api) = api {
             let serving = crate::api::serve(api, certificate, self.backend(), lifecycle.stop_signal());
-            lifecycle.track(async move {
-                if let Err(error) = vital(Box::pin(serving)).await {
-                    tracing::error!(%error, "the API is no longer served");
-                    supervision::fail();
-                }
-            });
+            lifecycle.track(keep_serving("the API", Box::pin(serving)));
         }
     }
 
@@ -518,6 +511,14 @@ impl Parts {
     /// Spawns a task that is dropped when the node stops.
     fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
         self.context.lifecycle().until_stopped(task(self.clone()));
+    }
+}
+
+/// A node can't go on without one of its servers.
+async fn keep_serving(what: &str, serving: impl Future<Output = Result<(), impl Display>>) {
+    if let Err(error) = vital(serving).await {
+        tracing::error!(%error, "{what} is no longer served");
+        supervision::fail();
     }
 }
 

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 use super::Records;
 use crate::activations::check_takes_copies;
 use crate::activations::replication::wire;
-use crate::peers::transfer_time;
+use crate::peers::{reply_within, transfer_time};
 
 /// How long a peer may take to store one batch.
 const BATCH_PATIENCE: Duration = Duration::from_secs(10);
@@ -171,9 +171,8 @@ impl Records {
             let request = v1::KeepRecordsRequest { records: records.iter().map(message).collect() };
             let bytes = request.encoded_len();
             let mut client = self.membership.peers().client_for(peer, bytes)?;
-            let reply = timeout(BATCH_PATIENCE + transfer_time(bytes), client.keep_records(request)).await;
-            match reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
-                Ok(reply) => return Some(FolderId(reply.get_ref().folder)),
+            match reply_within(BATCH_PATIENCE + transfer_time(bytes), client.keep_records(request)).await {
+                Ok(reply) => return Some(FolderId(reply.folder)),
                 Err(status) => drop(pass.refused.insert(peer.clone(), status)),
             }
         }

@@ -16,7 +16,7 @@ use tonic::Status;
 use super::local::{Found, Wanted};
 use super::merging::MOST_PAGE;
 use super::{RECORD_PATIENCE, Records};
-use crate::peers::{Client, convert};
+use crate::peers::{Client, convert, reply_within};
 
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -52,7 +52,7 @@ impl Records {
         let message = v1::RecordsRequest { namespace: namespace.to_owned(), wanted: Some(message(wanted)) };
         let answer = async {
             let late = |_| Status::deadline_exceeded("the peer did not answer in time");
-            let mut pieces = timeout(patience, client.records(message)).await.map_err(late)??.into_inner();
+            let mut pieces = reply_within(patience, client.records(message)).await?;
             let mut json = BytesMut::new();
             // Like this node, the peer may wait for records that are still being written.
             while let Some(piece) = timeout(RECORD_PATIENCE + patience, pieces.message()).await.map_err(late)?? {

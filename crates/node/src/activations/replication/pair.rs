@@ -14,12 +14,12 @@ use futures::future::{ready, try_join_all};
 use futures::stream::{self, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{Member, Pair, Replication, wire};
 use crate::activations::check_journal;
-use crate::peers::{Client, transfer_time};
+use crate::peers::{Client, reply_within, transfer_time};
 
 const BATCH_CHANGES: usize = 1_024;
 /// A batch takes no further change once it is this large.
@@ -232,14 +232,8 @@ impl Replication {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let client = self
-            .membership
-            .peers()
-            .client_for(node, bytes)
-            .ok_or_else(|| Status::unavailable(format!("{node} is not known")))?;
-        match timeout(self.context.config().journal.peer_timeout() + transfer_time(bytes), call(client)).await {
-            Ok(reply) => reply.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded(format!("{node} did not answer in time"))),
-        }
+        let client = self.membership.peers().client_for(node, bytes);
+        let client = client.ok_or_else(|| Status::unavailable(format!("{node} is not known")))?;
+        reply_within(self.context.config().journal.peer_timeout() + transfer_time(bytes), call(client)).await
     }
 }

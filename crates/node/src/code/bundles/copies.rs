@@ -18,7 +18,7 @@ use tonic::Status;
 use super::{BundleUse, Bundles};
 use crate::code::copies::{Size, Spread, spread};
 use crate::code::{SILENT, Unavailable};
-use crate::peers::convert;
+use crate::peers::{convert, reply_within};
 
 const ANSWER: Duration = Duration::from_secs(15);
 /// A peer that has got no further piece for this long has failed. Its last sync has to fit in.
@@ -148,7 +148,6 @@ impl Bundles {
         let mut client =
             self.files.membership.peers().client(peer).ok_or_else(|| Status::not_found("the peer is gone"))?;
         let (BundleId { namespace, hash }, from) = (id.clone(), self.files.context.id().to_string());
-        let reply = timeout(ANSWER, client.keep_bundle(v1::KeepBundleRequest { namespace, hash, from })).await;
-        Ok(reply.map_err(|_| Status::deadline_exceeded("the peer did not answer"))??.into_inner())
+        reply_within(ANSWER, client.keep_bundle(v1::KeepBundleRequest { namespace, hash, from })).await
     }
 }
