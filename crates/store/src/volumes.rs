@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::blobs::{Blob, Live};
 pub use self::listing::{Hash, Listing, MAX_LISTING_BYTES, PIECE_BYTES, PIECES_PER_BATCH, PieceAt, hash_of};
-pub use self::packs::Packs;
+pub use self::packs::{Packs, names_in};
 pub use self::parts::{PartReader, part_of_pieces, parts_of_listing};
 pub use self::patch::Patch;
 pub use self::scan::{Scan, Writers};
@@ -118,7 +118,7 @@ impl StoredVolume {
 
     /// Those that the folders in `root` are named by.
     pub fn ids(root: &Path) -> io::Result<Vec<String>> {
-        Ok(packs::names_in(root)?.into_iter().filter(|name| is_id(name)).collect())
+        Ok(names_in(root)?.into_iter().filter(|name| is_id(name)).collect())
     }
 
     /// With an error for each that can not be read.

@@ -1,5 +1,6 @@
 //! `activation get|list|logs|result`, and how an activation is shown. `poll` has a file of its own.
 
+use embermesh_types::action::KeyValue;
 use embermesh_types::json::{Json, compact};
 use embermesh_types::text;
 use embermesh_types::trace::{Span, Trace};
@@ -143,13 +144,6 @@ pub(super) struct Response {
     pub(super) success: bool,
     #[serde(default)]
     pub(super) result: Option<Json>,
-}
-
-#[derive(Debug, Deserialize)]
-struct KeyValue {
-    key: String,
-    #[serde(default)]
-    value: Json,
 }
 
 #[derive(Debug, Deserialize)]

@@ -363,7 +363,7 @@ impl Unwritten {
 }
 
 /// None if the folder is missing.
-pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+pub fn names_in(folder: &Path) -> io::Result<Vec<String>> {
     match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),

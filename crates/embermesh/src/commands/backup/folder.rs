@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use embermesh_host::aead::{Aead, NONCE_BYTES};
 use embermesh_host::data_dir::{create_folder_durably, remove_durably, write_durably};
+use embermesh_store::volumes::names_in;
 use embermesh_store::volumes::{Blob, Hash, Live, Packs};
 use embermesh_types::backup::Extras;
 use embermesh_types::bundle::Manifest;
@@ -323,14 +324,6 @@ pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
 
 fn number_of(backup: &str) -> Option<u64> {
     backup.split_once('-')?.0.parse().ok()
-}
-
-/// None if the folder is missing.
-fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    match fs::read_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
-    }
 }
 
 fn key(password: &str, salt: &[u8], rounds: NonZeroU32) -> [u8; 32] {
