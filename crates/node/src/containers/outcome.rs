@@ -74,11 +74,10 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn failed(status: ActivationStatus, error: &str) -> Self {
-        let text = serde_json::json!({ "error": error }).to_string();
+    fn new(status: ActivationStatus, result: Option<Box<RawValue>>) -> Self {
         Self {
             status,
-            result: RawValue::from_string(text).ok(),
+            result,
             took: Duration::ZERO,
             log_lines: None,
             timed_out: false,
@@ -88,6 +87,10 @@ impl Outcome {
             start_logs: Vec::new(),
             start: None,
         }
+    }
+
+    pub(crate) fn failed(status: ActivationStatus, error: &str) -> Self {
+        Self::new(status, RawValue::from_string(serde_json::json!({ "error": error }).to_string()).ok())
     }
 
     pub(crate) fn interrupted(why: &str) -> Self {
@@ -151,18 +154,7 @@ impl Outcome {
             2 => ActivationStatus::DeveloperError,
             _ => ActivationStatus::InternalError,
         };
-        Self {
-            status,
-            result: raw(body).ok(),
-            took,
-            log_lines,
-            timed_out: false,
-            memory_used_mb: None,
-            has_woken: false,
-            is_interrupted: false,
-            start_logs: Vec::new(),
-            start: None,
-        }
+        Self { took, log_lines, ..Self::new(status, raw(body).ok()) }
     }
 
     fn too_large(ResultLimit { bytes, set_by }: ResultLimit) -> Self {
@@ -174,22 +166,8 @@ impl Outcome {
     pub(crate) fn of_result(body: &Bytes) -> Self {
         let is_collection = matches!(body.trim_ascii_start().first(), Some(b'[' | b'{'));
         match if is_collection { raw(body).map_err(Some) } else { Err(None) } {
-            Ok(result) => Self {
-                status: if has_error(result.get()) {
-                    ActivationStatus::ApplicationError
-                } else {
-                    ActivationStatus::Success
-                },
-                result: Some(result),
-                took: Duration::ZERO,
-                log_lines: None,
-                timed_out: false,
-                memory_used_mb: None,
-                has_woken: false,
-                is_interrupted: false,
-                start_logs: Vec::new(),
-                start: None,
-            },
+            Ok(result) if has_error(result.get()) => Self::new(ActivationStatus::ApplicationError, Some(result)),
+            Ok(result) => Self::new(ActivationStatus::Success, Some(result)),
             Err(why) => {
                 let why = why.map(|why| format!(" ({why})")).unwrap_or_default();
                 let text = format!("The action did not produce a JSON object or array but: {}{why}", excerpt(body));
