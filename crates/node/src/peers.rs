@@ -68,22 +68,19 @@ const COMES_BACK: Duration = Duration::from_secs(600);
 
 /// What a node gossips about itself. It does not change while the node runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct About {
-    #[serde(default)]
     pub(crate) instance: String,
-    #[serde(default)]
     pub(crate) api: String,
     #[serde(flatten)]
     pub(crate) release: Release,
-    #[serde(default)]
     pub(crate) memory_mb: u64,
-    #[serde(default)]
     pub(crate) zone: String,
     /// Those of its epochs whose containers it may have adopted, under the same numbers.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_epochs: Vec<u64>,
     /// It has ACME turned on.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) orders_certificates: bool,
 }
 

@@ -27,7 +27,6 @@ pub struct StoredEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// blake3 of the code, hex; none for built-in actions.
-    #[serde(default)]
     pub code_hash: Option<String>,
     #[serde(default)]
     pub code_bytes: u64,

@@ -366,7 +366,6 @@ pub struct Forgotten {
 #[serde(deny_unknown_fields)]
 pub struct DrainRequest {
     /// How long to wait for runs to end; the configured default when absent.
-    #[serde(default)]
     pub deadline_ms: Option<u64>,
     /// Kill what is left at the deadline.
     #[serde(default)]
@@ -418,7 +417,6 @@ pub struct IntentRequest {
 #[serde(deny_unknown_fields)]
 pub struct VetoRequest {
     /// How long the container should be kept; the most allowed when absent.
-    #[serde(default)]
     pub hold_ms: Option<u64>,
 }
 

@@ -128,7 +128,6 @@ pub(super) struct Record {
     version: String,
     #[serde(default)]
     start: u64,
-    #[serde(default)]
     pub(super) duration: Option<u64>,
     #[serde(default)]
     pub(super) logs: Vec<String>,
@@ -142,7 +141,6 @@ pub(super) struct Response {
     pub(super) status: String,
     #[serde(default)]
     pub(super) success: bool,
-    #[serde(default)]
     pub(super) result: Option<Json>,
 }
 
@@ -160,13 +158,11 @@ pub(super) struct Summary {
     version: String,
     #[serde(default)]
     start: u64,
-    #[serde(default)]
     duration: Option<u64>,
     #[serde(default, rename = "statusCode")]
     status_code: Option<u8>,
     #[serde(default)]
     annotations: Vec<KeyValue>,
-    #[serde(default)]
     unfinished: Option<Unfinished>,
 }
 

@@ -52,7 +52,6 @@ pub(super) struct Root {
     #[serde(flatten)]
     contents: Blob,
     /// The id of the mesh that made it.
-    #[serde(default)]
     pub(super) mesh: Option<String>,
     #[serde(default)]
     pub(super) saved_ms: u64,
