@@ -212,13 +212,13 @@ impl RecordWriter {
         namespace: &str,
         filter: &ActivationFilter,
     ) -> Result<Vec<ActivationSummary>, StoreError> {
-        self.flush_queue(LIST_FLUSH);
+        self.flush_queue();
         self.shared.store.list_summaries(namespace, filter)
     }
 
     /// Blocks.
     pub fn count(&self, namespace: &str, filter: &ActivationFilter) -> Result<u64, StoreError> {
-        self.flush_queue(LIST_FLUSH);
+        self.flush_queue();
         self.shared.store.count_activations(namespace, filter)
     }
 
@@ -229,7 +229,7 @@ impl RecordWriter {
         filter: &ActivationFilter,
         choose: Choose<'_>,
     ) -> Result<u64, StoreError> {
-        self.flush_queue(LIST_FLUSH);
+        self.flush_queue();
         self.copies().count(namespace, filter, choose)
     }
 
@@ -278,9 +278,9 @@ impl RecordWriter {
         }
     }
 
-    /// Like `flush`, but waits only until the records are readable.
-    fn flush_queue(&self, deadline: Duration) -> bool {
-        self.wait_for(deadline, false, |state, target| state.left >= target)
+    /// Waits, for a short time at most, until all earlier records are readable.
+    fn flush_queue(&self) {
+        self.wait_for(LIST_FLUSH, false, |state, target| state.left >= target);
     }
 
     /// Waits until `reached(state, records entered by now)`. The thread skips the batch delay meanwhile.

@@ -28,14 +28,14 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
             let Listed { lines, unanswered, next_skip } = front.node.records.list_whole_records(scope, &filter).await?;
             let records: Vec<_> = lines.into_iter().map(shown).collect();
             let about_bytes = records.iter().map(|record| record.approximate_bytes()).sum();
-            (with_next_skip(json_large(StatusCode::OK, records, about_bytes).await, next_skip), unanswered)
+            (with_next_skip(json_large(records, about_bytes).await, next_skip), unanswered)
         }
         Listing::Summaries { unfinished } => {
             let Listed { mut lines, unanswered, next_skip } =
                 front.node.records.list_records(scope, &filter, unfinished).await?;
             lines.iter_mut().for_each(|summary| strip_package(&mut summary.name));
             let about_bytes = 512 * lines.len();
-            (with_next_skip(json_large(StatusCode::OK, lines, about_bytes).await, next_skip), unanswered)
+            (with_next_skip(json_large(lines, about_bytes).await, next_skip), unanswered)
         }
     };
     let mut answer = answer?;
@@ -46,7 +46,7 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
 pub(super) async fn get(front: Shared, request: Request) -> Answer {
     let record = shown(find(&front, request).await?);
     let about_bytes = record.approximate_bytes() + 512;
-    json_large(StatusCode::OK, record, about_bytes).await
+    json_large(record, about_bytes).await
 }
 
 pub(super) async fn logs(front: Shared, request: Request) -> Answer {

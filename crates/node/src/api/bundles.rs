@@ -36,7 +36,7 @@ pub(super) async fn announce(front: Shared, mut request: Request) -> Answer {
     let json = request.read(&intake("the manifest", MAX_MANIFEST_BYTES, "cut larger pieces")).await?;
     let upload = front.node.actions.bundles().announce(request.namespace()?, json).await?;
     let about_bytes = upload.missing.len() * JSON_BYTES_PER_PIECE;
-    json_large(StatusCode::OK, upload, about_bytes).await
+    json_large(upload, about_bytes).await
 }
 
 pub(super) async fn put_piece(front: Shared, mut request: Request) -> Answer {
@@ -52,7 +52,7 @@ pub(super) async fn manifest(front: Shared, request: Request) -> Answer {
     let manifest = front.node.actions.bundles().manifest(request.namespace()?, request.path("hash")?).await;
     let manifest = manifest.map_err(BundleError::from)?;
     let about_bytes = manifest.pieces().count() * JSON_BYTES_PER_PIECE;
-    json_large(StatusCode::OK, manifest, about_bytes).await
+    json_large(manifest, about_bytes).await
 }
 
 pub(super) async fn piece(front: Shared, request: Request) -> Answer {

@@ -55,7 +55,7 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
         Sought::Unknown => return Err(ApiError::NoActivation { id: id.to_string(), unanswered }),
     };
     let bytes = tail.logs.iter().map(String::len).sum();
-    json_large(StatusCode::OK, tail, bytes).await
+    json_large(tail, bytes).await
 }
 
 pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
@@ -77,7 +77,7 @@ pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
         action?;
     }
     let bytes = log.lines.iter().map(|line| line.text.len()).sum();
-    json_large(StatusCode::OK, log, bytes).await
+    json_large(log, bytes).await
 }
 
 pub(super) async fn requests(front: Shared, request: Request) -> Answer {

@@ -345,12 +345,8 @@ pub(super) async fn apart_if<T: Send + 'static>(
 }
 
 /// A JSON response that is serialized on the blocking thread pool if it is large.
-pub(super) async fn json_large(
-    status: StatusCode,
-    value: impl Serialize + Send + 'static,
-    about_bytes: usize,
-) -> Answer {
-    apart_if(about_bytes >= LARGE_BYTES, move || json_sized(status, &value, about_bytes)).await
+pub(super) async fn json_large(value: impl Serialize + Send + 'static, about_bytes: usize) -> Answer {
+    apart_if(about_bytes >= LARGE_BYTES, move || json_sized(StatusCode::OK, &value, about_bytes)).await
 }
 
 /// A JSON response with a buffer preallocated for `about_bytes`.

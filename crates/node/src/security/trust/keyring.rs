@@ -176,26 +176,17 @@ impl Keyring {
 
     /// Merges the states of peers. That takes effect before it is on disk: a full disk must not hold up an ejection.
     pub(super) async fn merge(self: &Arc<Self>, states: Vec<(Presented, TrustState)>) -> Result<(), TrustError> {
-        self.exclusively(move |keyring| {
-            let ((), next) = keyring.prepare(|own| {
-                for (peer, _) in
-                    states.iter().filter(|(_, theirs)| own.membership().has_forked_from(&theirs.membership))
-                {
-                    let peer = &peer.identity.node;
-                    tracing::error!(
-                        peer,
-                        "a peer follows another successor of the CA: eject it, and let it join again"
-                    );
-                }
-                let api_keys = own.state.api_keys.clone();
-                own.state.merge(&states, verify);
-                if to_json(&own.state.api_keys)?.len() > MOST_API_KEY_BYTES {
-                    tracing::error!(limit = MOST_API_KEY_BYTES, "a peer's API keys are too large, and were ignored");
-                    own.state.api_keys = api_keys;
-                }
-                Ok(())
-            })?;
-            keyring.publish_then_store(next);
+        self.change_then_store(move |own| {
+            for (peer, _) in states.iter().filter(|(_, theirs)| own.membership().has_forked_from(&theirs.membership)) {
+                let peer = &peer.identity.node;
+                tracing::error!(peer, "a peer follows another successor of the CA: eject it, and let it join again");
+            }
+            let api_keys = own.state.api_keys.clone();
+            own.state.merge(&states, verify);
+            if to_json(&own.state.api_keys)?.len() > MOST_API_KEY_BYTES {
+                tracing::error!(limit = MOST_API_KEY_BYTES, "a peer's API keys are too large, and were ignored");
+                own.state.api_keys = api_keys;
+            }
             Ok(())
         })
         .await
@@ -203,22 +194,26 @@ impl Keyring {
 
     /// Like a merge, it takes effect before it is on disk.
     pub(super) async fn close_plaintext_window(self: &Arc<Self>) -> Result<(), TrustError> {
-        self.exclusively(|keyring| {
-            let ((), next) = keyring.prepare(|own| {
-                own.state.plaintext.iter_mut().for_each(PlaintextWindow::close);
-                Ok(())
-            })?;
-            keyring.publish_then_store(next);
+        self.change_then_store(|own| {
+            own.state.plaintext.iter_mut().for_each(PlaintextWindow::close);
             Ok(())
         })
         .await
     }
 
-    fn publish_then_store(&self, next: Option<Snapshot>) {
-        if let Some(next) = next {
-            self.publish(next);
-            self.store_current();
-        }
+    /// Makes a change that takes effect even if it can't be stored.
+    async fn change_then_store(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Credentials) -> Result<(), TrustError> + Send + 'static,
+    ) -> Result<(), TrustError> {
+        self.exclusively(|keyring| {
+            if let ((), Some(next)) = keyring.prepare(change)? {
+                keyring.publish(next);
+                keyring.store_current();
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Repeats a write that failed after a merge.
