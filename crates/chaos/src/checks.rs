@@ -37,15 +37,6 @@ pub enum By {
     Histories,
 }
 
-impl By {
-    pub fn name(self) -> &'static str {
-        match self {
-            By::Run => "run",
-            By::Histories => "histories",
-        }
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {

@@ -43,6 +43,13 @@ enum Subject {
     Container(ContainerId),
 }
 
+impl Step {
+    /// A fault or a violation, which has no arrow.
+    fn fault(at_ms: f64, node: String, says: String) -> Self {
+        Self { at_ms, node, from: None, to: None, says, is_fault: true }
+    }
+}
+
 impl Story<'_> {
     pub(crate) fn of_violation(&self, index: usize, violation: &Violation) -> Vec<Step> {
         let (_, record) = &self.judgement.records[index];
@@ -56,16 +63,8 @@ impl Story<'_> {
                 (0..=index).rev().filter(|n| self.judgement.records[*n].1.node == record.node).take(LAST_RECORDS),
             );
         }
-        self.tell(
-            chosen,
-            Step {
-                from: None,
-                to: None,
-                says: format!("breaks the promise: {}", violation.what),
-                is_fault: true,
-                ..self.step(index)
-            },
-        )
+        let Step { at_ms, node, .. } = self.step(index);
+        self.tell(chosen, Step::fault(at_ms, node, format!("breaks the promise: {}", violation.what)))
     }
 
     pub(crate) fn of_activation(&self, id: &str, verdict: &str) -> Vec<Step> {
@@ -73,10 +72,7 @@ impl Story<'_> {
         let chosen = self.about(&[Subject::Activation(ActivationId(id))], usize::MAX);
         let (Some(&first), Some(evidence)) = (chosen.first(), self.evidence) else { return Vec::new() };
         let at_ms = evidence.run.calls_ended_ms as f64;
-        self.tell(
-            chosen,
-            Step { at_ms, from: None, to: None, says: verdict.to_owned(), is_fault: true, ..self.step(first) },
-        )
+        self.tell(chosen, Step::fault(at_ms, self.step(first).node, verdict.to_owned()))
     }
 
     pub(crate) fn of_round(&self, intent: &IntentId) -> Vec<Step> {
@@ -86,7 +82,7 @@ impl Story<'_> {
         let Some(&last) = chosen.last() else { return Vec::new() };
         let (node, says) =
             (intent.container.owner.to_string(), "has given up a container that a peer needed".to_owned());
-        self.tell(chosen, Step { node, from: None, to: None, says, is_fault: true, ..self.step(last) })
+        self.tell(chosen, Step::fault(self.step(last).at_ms, node, says))
     }
 
     /// Chooses among the first `count` records.
@@ -120,14 +116,7 @@ impl Story<'_> {
         let faults = faults.filter(|fault| fault.to_ms as f64 >= first_ms && fault.from_ms as f64 <= last.at_ms);
         let faults = faults.filter_map(|fault| {
             let node = fault.nodes.iter().find(|id| nodes.contains(id.as_str()))?.clone();
-            Some(Step {
-                at_ms: fault.from_ms as f64,
-                node,
-                from: None,
-                to: None,
-                says: format!("gets a fault: {}", fault.says),
-                is_fault: true,
-            })
+            Some(Step::fault(fault.from_ms as f64, node, format!("gets a fault: {}", fault.says)))
         });
         steps.extend(faults.take(LAST_RECORDS));
         steps.sort_by(|a, b| a.at_ms.total_cmp(&b.at_ms));

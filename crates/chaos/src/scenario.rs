@@ -265,6 +265,12 @@ impl Default for MeshPlan {
     }
 }
 
+impl Workload {
+    pub(crate) fn action(&self, name: &str) -> Option<&Action> {
+        self.actions.iter().find(|action| action.name == name)
+    }
+}
+
 impl Default for Workload {
     fn default() -> Self {
         let action = |name: &str, concurrency, ms, weight| Action {
@@ -356,14 +362,8 @@ impl Scenario {
             *path = std::path::absolute(&path).map_err(|error| format!("`{}`: {error}", path.display()))?;
         }
         if let Some(trace) = &self.workload.trace {
-            let declared = |name: String| {
-                self.workload
-                    .actions
-                    .iter()
-                    .find(|action| action.name == name)
-                    .cloned()
-                    .unwrap_or(Action { name, ..Action::default() })
-            };
+            let declared =
+                |name: String| self.workload.action(&name).cloned().unwrap_or(Action { name, ..Action::default() });
             self.workload.actions = load::actions_of(trace)?.into_iter().map(declared).collect();
         }
         Ok(self)
@@ -405,7 +405,7 @@ impl Scenario {
     }
 
     pub(crate) fn action_of(&self, fault: &Fault) -> Option<&Action> {
-        self.workload.actions.iter().find(|action| fault.action.as_ref() == Some(&action.name))
+        self.workload.action(fault.action.as_deref()?)
     }
 
     pub fn has_streams(&self) -> bool {

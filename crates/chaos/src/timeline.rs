@@ -360,7 +360,7 @@ fn tables(evidence: &Evidence, checks: &[Check]) -> String {
     let verdicts = checks.iter().map(|check| {
         vec![
             format!("{}<br><span class=dim>{}</span>", escaped(&check.name), escaped(&check.says)),
-            check.by.name().to_owned(),
+            word(check.by),
             format!("<span class='n {}'>{}</span>", word(check.verdict), check.word()),
             escaped(&check.seen),
         ]

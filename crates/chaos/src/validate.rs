@@ -122,12 +122,8 @@ impl Scenario {
         if matches!(fault.kind, Kind::Stop | Kind::Memory) && fault.lasts > LONGEST_STOP {
             problems.push(format!("`for` is {}: give up to {LONGEST_STOP}", fault.lasts));
         }
-        if fault.at.0 + fault.lasts.0 > self.duration.0 {
-            problems.push(format!(
-                "the fault lasts until {}, after the end at {}",
-                Span(fault.at.0 + fault.lasts.0),
-                self.duration
-            ));
+        if fault.ends() > self.duration {
+            problems.push(format!("the fault lasts until {}, after the end at {}", fault.ends(), self.duration));
         }
         if fault.kind.is_link_fault() || fault.how == Some(How::Link) {
             if fault.from.iter().any(|id| nodes.contains(id)) {

@@ -24,14 +24,14 @@ impl Evidence {
         let mut violations =
             Violations::new("no action starves", "after the last fault, every node soon serves every action");
         if self.views_converge().fails() {
-            return violations.unless(false, "the views did not converge in time", String::new());
+            return violations.not_judged("the views did not converge in time");
         }
         let is_late = self.run.healed_ms.is_none_or(|ms| ms > self.healing_due_ms());
         if !is_late || !self.probes_met_backlog() {
             return self.in_time(violations, "healing", self.run.healed_ms);
         }
         if self.faults.is_empty() {
-            return violations.unless(false, BACKLOG, String::new());
+            return violations.not_judged(BACKLOG);
         }
         violations.add_late(None, Some(BACKLOG), "not every node served a new call in time".to_owned());
         violations.check(String::new())

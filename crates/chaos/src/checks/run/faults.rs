@@ -54,11 +54,7 @@ impl Evidence {
     pub(super) fn left_out(&self) -> impl Iterator<Item = Check> {
         self.run.left_out.iter().map(|(kind, why)| Check {
             name: format!("fault {}", kind.name()),
-            ..Violations::new("", "the mesh tolerates this fault").unless(
-                false,
-                &format!("left out: {why}"),
-                String::new(),
-            )
+            ..Violations::new("", "the mesh tolerates this fault").not_judged(&format!("left out: {why}"))
         })
     }
 }

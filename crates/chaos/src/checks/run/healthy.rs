@@ -48,7 +48,7 @@ impl Evidence {
 
     /// A node with one broken link or a broken runtime serves too. A limit may refuse a call in any case.
     fn is_spared(&self, call: &Request, fault: &Fault) -> bool {
-        let action = self.scenario.workload.actions.iter().find(|action| action.name == call.action);
+        let action = self.scenario.workload.action(&call.action);
         let needs_it = action.and_then(|action| action.runs_at.as_ref()).is_some_and(|id| fault.nodes.contains(id));
         let is_spared = match fault.how {
             Some(How::Link) => true,

@@ -47,7 +47,7 @@ impl Evidence {
         }
         let partitions = self.faults.iter().filter(|fault| fault.kind == Kind::Partition).count();
         (!guarded.is_empty()).then(|| match self.run.stage.lacks_notes(&self.scenario) {
-            Some(why_not) => violations.unless(false, why_not, String::new()),
+            Some(why_not) => violations.not_judged(why_not),
             None => violations.resting_on(partitions, "the mesh was partitioned"),
         })
     }
@@ -80,7 +80,7 @@ impl Evidence {
             }
         }
         if !is_whole {
-            return Some([passed, early].map(|check| check.unless(false, HOME_UNREACHED, String::new())));
+            return Some([passed, early].map(|check| check.not_judged(HOME_UNREACHED)));
         }
         let throttled = self.requests.iter().filter(is_throttled).count();
         let near = busiest.saturating_sub(most - most / 5) as usize;
@@ -97,7 +97,7 @@ impl Evidence {
             Violations::new("P3_concurrent_calls_within_limit", "no more calls run at once than the namespace's limit");
         let unreached = (!self.homes_were_reached()).then_some(HOME_UNREACHED);
         if let Some(why_not) = self.run.stage.lacks_notes(&self.scenario).or(unreached) {
-            return Some(violations.unless(false, why_not, String::new()));
+            return Some(violations.not_judged(why_not));
         }
         let answered = self.requests.iter().filter(|r| r.outcome == Outcome::Answered && self.is_limited(r));
         let (answered, mut running, mut at_limit) = (BTreeSet::from_iter(answered.map(|r| r.n)), BTreeSet::new(), 0);

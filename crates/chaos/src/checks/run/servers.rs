@@ -48,7 +48,7 @@ impl Evidence {
             Violations::new("H3_broken_server_is_replaced", "a server that stays broken is ended or paused");
         let mut judged = 0;
         for (fault, server) in struck {
-            let action = self.scenario.workload.actions.iter().find(|action| action.name == server.action);
+            let action = self.scenario.workload.action(&server.action);
             // A silent server gets its timeout, and a further check.
             let silence_ms =
                 action.filter(|_| server.how == Symptom::Hang).map_or(0, |it| it.timeout.as_ms() + CHECK_MS);

@@ -18,7 +18,7 @@ impl Evidence {
         let mut twice = Violations::new("T1_tick_at_most_once", "no tick of the schedule ran twice");
         let mut silent = Violations::new("T2_no_silent_miss", "each tick ran, or its schedule shows that it did not");
         if self.run.stage.lacks_notes(&self.scenario).is_some() || !work.actions.first()?.is_traceable() {
-            return Some([twice, silent].map(|check| check.unless(false, "its action writes no notes", String::new())));
+            return Some([twice, silent].map(|check| check.not_judged("its action writes no notes")));
         }
         for note in self.notes.iter().filter(|note| note.n == TICK && note.event != "end") {
             if !ran.insert(tick_ms(&note.activation_id)) {
@@ -50,6 +50,6 @@ impl Evidence {
             }
             _ => "the schedule could not be read at the end",
         };
-        Some([twice, silent.unless(false, why_not, String::new())])
+        Some([twice, silent.not_judged(why_not)])
     }
 }

@@ -80,6 +80,10 @@ impl Violations {
         Check { met: [(situation.to_owned(), times as u64)].into(), ..self.unless(times > 0, &seen, seen.clone()) }
     }
 
+    pub(super) fn not_judged(self, why_not: &str) -> Check {
+        self.unless(false, why_not, String::new())
+    }
+
     /// Like `check`, but a pass becomes `not judged` if `judged` is false. A violation always counts.
     pub(super) fn unless(self, judged: bool, why_not: &str, seen: String) -> Check {
         let check = self.check(seen);

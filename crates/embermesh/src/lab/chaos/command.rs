@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use embermesh_chaos::checks::{Check, Verdict};
 use embermesh_chaos::evidence::{Evidence, Stage};
+use embermesh_chaos::fault::word;
 use embermesh_chaos::figures::short;
 use embermesh_chaos::report::{Findings, PAGE, Report};
 use embermesh_chaos::{counterexample, examples};
@@ -135,14 +136,8 @@ fn print_findings(findings: &Findings, output: &mut Output<'_>) -> Result<Exit, 
 pub(crate) fn print_verdicts(checks: &[Check], output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let shown = output.answer(&serde_json::to_vec(checks).map_err(failed)?, || {
         let row = |check: &Check| {
-            [
-                check.name.as_str(),
-                check.by.name(),
-                check.word(),
-                if check.is_violated() { "see below" } else { &check.seen },
-            ]
-            .map(str::to_owned)
-            .into()
+            let seen = if check.is_violated() { "see below" } else { &check.seen };
+            vec![check.name.clone(), word(check.by), check.word().to_owned(), seen.to_owned()]
         };
         let mut text = table(&["PROMISE", "BY", "VERDICT", "SEEN"], checks.iter().map(row));
         for check in checks.iter().filter(|check| check.is_violated()) {
