@@ -110,7 +110,8 @@ impl LocalMesh {
         let mut nodes = Vec::new();
         for n in 1..=setup.nodes {
             let id = format!("n{n}");
-            let (mesh, api) = free_addresses()?;
+            let mesh = free_address(|at| UdpSocket::bind(at).is_ok())?;
+            let api = free_address(|_| true)?;
             let settings = AgentSettings {
                 program: program.clone(),
                 wrapper: Vec::new(),
@@ -215,11 +216,10 @@ impl LocalMesh {
         text
     }
 
-    /// Stops all agents and cleans up. Returns the number of Docker containers that they left behind.
-    pub(crate) async fn stop(&mut self) -> anyhow::Result<usize> {
+    /// Stops all agents and cleans up.
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         let ended = self.stop_agents(LEAVE_TIMEOUT).await;
-        let left = self.clean_up().await?;
-        ended.map(|()| left)
+        self.clean_up().await.and(ended)
     }
 
     /// Removes what killed agents left on the host. Returns the number of Docker containers removed.
@@ -311,11 +311,8 @@ impl LocalNode {
 
     /// The number of nodes that the agent counts as live, including itself. Zero if it does not answer.
     async fn live_members(&self) -> usize {
-        let members = match self.client.get("/mesh/v1/members").await {
-            Ok(answer) => answer.parse::<Members>().map(|m| m.members).unwrap_or_default(),
-            Err(_) => Vec::new(),
-        };
-        members.iter().filter(|m| m.state == "live").count()
+        let answer = self.client.get("/mesh/v1/members").await.and_then(|answer| answer.parse::<Members>());
+        answer.map_or(0, |all| all.members.iter().filter(|m| m.state == "live").count())
     }
 }
 
@@ -337,12 +334,6 @@ pub(crate) fn shell_word(path: &Path) -> String {
 async fn clear_docker(cluster: &str) -> anyhow::Result<usize> {
     let docker = DockerSection::default();
     remove_cluster(&docker.socket, cluster, &docker.network).await.context("the Docker engine can't be used")
-}
-
-/// An address that is free for TCP and UDP, and another for the API.
-fn free_addresses() -> anyhow::Result<(SocketAddr, SocketAddr)> {
-    let mesh = free_address(|at| UdpSocket::bind(at).is_ok())?;
-    Ok((mesh, free_address(|_| true)?))
 }
 
 fn free_address(fits: impl Fn(SocketAddr) -> bool) -> anyhow::Result<SocketAddr> {

@@ -6,14 +6,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use embermesh_engine::http::Address;
-use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::load::{BLOCKING, Load, Measured, Target, client};
 use super::report::{Limit, Report, Row};
 use crate::commands::cli::bench::BenchArgs;
-use crate::lab::local_mesh::{DEADLINE, LocalMesh, LocalNode, Setup};
+use crate::lab::local_mesh::{LocalMesh, LocalNode, Setup};
 
 /// How long a call of the quiet namespace waits in its function.
 const QUIET_MS: u32 = 20;
@@ -173,7 +172,7 @@ async fn create(
             json!({"exec": {"kind": "actionloop:1", "code": code}})
         }
     };
-    node.client.send(Method::PUT, &path(namespace, function), Some(&action), DEADLINE).await?.ok()?;
+    node.client.put(&path(namespace, function), &action).await?;
     Ok(())
 }
 

@@ -21,6 +21,7 @@ use hyper::Method;
 use tokio::time::Instant;
 
 use super::hold::Hold;
+use super::run::since;
 use super::testbed::Testbed;
 use super::traffic::TrafficHandle;
 use super::{containers, disk};
@@ -153,10 +154,6 @@ impl Nemesis {
         (self.injected, self.crashes)
     }
 
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
     async fn begin<T: Testbed>(
         &mut self,
         mesh: &mut LocalMesh,
@@ -170,7 +167,7 @@ impl Nemesis {
             self.await_agents(mesh, &fault).await;
         }
         let (external, says) = (testbed.injects(&fault), testbed.describe(n, &fault));
-        let mut active = Active { external, from_ms: self.now_ms(), says, ..Active::default() };
+        let mut active = Active { external, from_ms: since(self.began), says, ..Active::default() };
         let mut begun =
             if external || fault.on.is_some() { Ok(()) } else { self.inject(mesh, &fault, &mut active).await };
         self.active.insert(n, active);
@@ -299,7 +296,7 @@ impl Nemesis {
                 Kind::Stop => self.nodes[at].stopped = false,
                 Kind::Engine if fault.stalls_engine() => {
                     let still = self.active.keys().any(|n| self.stalls_engine_of(&self.faults[*n], at));
-                    let lasted_ms = self.now_ms().saturating_sub(from_ms);
+                    let lasted_ms = since(self.began).saturating_sub(from_ms);
                     if let Some(relay) = self.relays.get(at) {
                         if !still {
                             relay.resume();
@@ -319,7 +316,7 @@ impl Nemesis {
             Some(why) if is_idle => log(&format!("never struck: {says}: {why}")),
             Some(why) => log(&format!("failed: {says}: {why}")),
         }
-        let to_ms = self.now_ms();
+        let to_ms = since(self.began);
         let nodes = owner.map_or(fault.nodes, |owner| vec![owner]);
         self.injected.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed, broken });
     }
@@ -335,7 +332,7 @@ impl Nemesis {
             if let Some(status) = exit {
                 if !self.may_not_start(at) {
                     let id = &self.nodes[at].id;
-                    self.crashes.push(format!("{id} exited unexpectedly at {} ms: {status}", self.now_ms()));
+                    self.crashes.push(format!("{id} exited unexpectedly at {} ms: {status}", since(self.began)));
                 }
                 // Restart the agent, so that the rest of the run can be judged.
                 mesh.start_agent(at).ok();
@@ -350,7 +347,7 @@ impl Nemesis {
             let wanted = self.wanted(at);
             let answer = mesh.nodes[at].client.send(Method::POST, PATH, Some(&wanted), APPLY_TIMEOUT).await;
             if answer.and_then(|answer| answer.ok()).is_ok() {
-                let now = self.now_ms();
+                let now = since(self.began);
                 self.mark_applied(at);
                 let is_calm = wanted == self.table(at, &[]);
                 let node = &mut self.nodes[at];

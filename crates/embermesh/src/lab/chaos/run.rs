@@ -155,16 +155,13 @@ async fn observe<T: Testbed>(
         });
         run.schedule.push(mesh.nodes[0].client.put(path, &body).await?.parse()?);
     }
-    let mut traffic = Traffic::new(mesh, &scenario, T::STAGE, folder, began)?;
+    let traffic = Traffic::new(mesh, &scenario, T::STAGE, folder, began)?;
     let caller = traffic.handle();
     // Dropping a `JoinSet` aborts its tasks, also when the run is cancelled.
     let mut background = JoinSet::new();
     background.spawn(progress.clone().follow(caller.clone(), scenario.duration.0));
     let mut flowing = JoinSet::new();
-    flowing.spawn(async move {
-        traffic.run().await;
-        traffic.settle().await;
-    });
+    flowing.spawn(traffic.run());
 
     let nodes = mesh.nodes.iter().map(|node| (node.id.clone(), node.mesh.to_string())).collect();
     let mut nemesis = Nemesis::new(began, scenario.faults.clone(), nodes, relays, scenario.seed);

@@ -80,8 +80,7 @@ pub(crate) async fn call(client: &Client, action: &Action, script: Script) -> En
         };
         let ending = match action.run {
             Some(_) => visit(sender, action, action.path_of_call(script.n)).await,
-            None if action.volume.is_some() => count(sender, action).await,
-            None => stream(sender, action, script).await,
+            None => ask_own(sender, action, script).await,
         };
         // A body that breaks at once may take its head along.
         ending.unwrap_or_else(|error| (Outcome::Failed, error.to_string()))
@@ -118,20 +117,16 @@ async fn connect(client: &Client) -> anyhow::Result<SendRequest<Body>> {
     service::connect(status).await
 }
 
-async fn stream(sender: SendRequest<Body>, action: &Action, script: Script) -> anyhow::Result<Ending> {
-    let (head, body) = send(sender, action, script.request()).await?.into_parts();
-    if head.status == StatusCode::OK {
-        return Ok(script.read(service::boxed(body)).await);
-    }
-    Ok(unserved(head.status, error_text(body).await))
-}
-
-async fn count(sender: SendRequest<Body>, action: &Action) -> anyhow::Result<Ending> {
-    let (head, body) = send(sender, action, Request::post(counter::PATH)).await?.into_parts();
-    if head.status == StatusCode::OK {
-        return Ok(counter::read(service::boxed(body)).await);
-    }
-    Ok(unserved(head.status, error_text(body).await))
+/// Calls this program's own server, for a write or for a stream.
+async fn ask_own(sender: SendRequest<Body>, action: &Action, script: Script) -> anyhow::Result<Ending> {
+    let is_write = action.volume.is_some();
+    let request = if is_write { Request::post(counter::PATH) } else { script.request() };
+    let (head, body) = send(sender, action, request).await?.into_parts();
+    Ok(match head.status {
+        StatusCode::OK if is_write => counter::read(service::boxed(body)).await,
+        StatusCode::OK => script.read(service::boxed(body)).await,
+        status => unserved(status, error_text(body).await),
+    })
 }
 
 /// A user's server may answer with any status, so none is the mesh's mistake.

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::run::since;
 use super::services;
 use crate::commands::client::{Answer, Client, ClientError, encoded};
 use crate::commands::{CommandError, exec_of, public_server_exec};
@@ -39,8 +40,6 @@ pub(super) struct Traffic {
     shared: Arc<Shared>,
     stop: watch::Sender<bool>,
     calls: Calls,
-    /// Calls under way.
-    open: JoinSet<()>,
 }
 
 #[derive(Debug)]
@@ -93,11 +92,12 @@ impl Traffic {
             stopped,
         };
         let calls = load::calls(scenario).map_err(anyhow::Error::msg)?;
-        Ok(Self { shared: Arc::new(shared), stop, calls, open: JoinSet::new() })
+        Ok(Self { shared: Arc::new(shared), stop, calls })
     }
 
-    /// Makes calls until [`TrafficHandle::stop`] is called.
-    pub(super) async fn run(&mut self) {
+    /// Makes calls until [`TrafficHandle::stop`] is called, and waits until all open calls have ended.
+    pub(super) async fn run(mut self) {
+        let mut open = JoinSet::new();
         let mut stopped = self.shared.stopped.clone();
         while !*stopped.borrow()
             && let Some(call) = self.calls.next()
@@ -112,21 +112,17 @@ impl Traffic {
                 continue;
             };
             let shared = self.shared.clone();
-            self.open.spawn(async move {
+            open.spawn(async move {
                 shared.call(call).await;
                 drop(permit);
             });
-            while self.open.try_join_next().is_some() {}
+            while open.try_join_next().is_some() {}
         }
+        while open.join_next().await.is_some() {}
     }
 
     pub(super) fn handle(&self) -> TrafficHandle {
         TrafficHandle { shared: self.shared.clone(), stop: self.stop.clone() }
-    }
-
-    /// Waits until all open calls have ended.
-    pub(super) async fn settle(&mut self) {
-        while self.open.join_next().await.is_some() {}
     }
 }
 
@@ -182,10 +178,8 @@ pub(crate) async fn put(client: &Client, action: &Action) -> anyhow::Result<()> 
     // Only a deployment makes a volume.
     let deployment =
         action.volume.map(|_| format!("/mesh/v1/namespaces/{}/deploy/{}", action.namespace(), action.name));
-    client
-        .send(Method::PUT, &deployment.unwrap_or(path(action) + "?overwrite=true"), Some(&body), DEADLINE)
-        .await?
-        .ok()?;
+    let path = deployment.unwrap_or(path(action) + "?overwrite=true");
+    client.send(Method::PUT, &path, Some(&body), DEADLINE).await?.ok()?;
     Ok(())
 }
 
@@ -294,14 +288,14 @@ impl Shared {
         let n = self.next.fetch_add(1, Ordering::Relaxed);
         let ((id, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
         self.counts.made.fetch_add(1, Ordering::Relaxed);
-        let mut request = Request::new(n, call, id, &action.name, self.now_ms());
+        let mut request = Request::new(n, call, id, &action.name, since(self.began));
         if action.is_service() {
             (request.outcome, request.said) =
                 services::call(client, action, Script { n, ms: call.ms, reader: call.reader }).await;
         } else {
             classify(&mut request, action, self.invoke(n, call, params).await);
         }
-        request.to_ms = self.now_ms();
+        request.to_ms = since(self.began);
         let count = match request.outcome {
             Outcome::Answered | Outcome::Accepted => &self.counts.succeeded,
             Outcome::Refused | Outcome::Unreached => &self.counts.refused,
@@ -341,10 +335,6 @@ impl Shared {
             }
         }
         None
-    }
-
-    fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 }
 

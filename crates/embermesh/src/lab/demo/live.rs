@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use embermesh_host::rng::Rng;
 use futures::future::join_all;
-use hyper::Method;
 use serde_json::json;
 use tokio::time::sleep;
 
 use crate::commands::cli::DemoArgs;
 use crate::lab::harness::interruption;
-use crate::lab::local_mesh::{DEADLINE, LocalMesh, Setup};
+use crate::lab::local_mesh::{LocalMesh, Setup};
 
 /// Containers idle out within seconds, and a window is long enough to be seen.
 const SETTINGS: [(&str, &str); 5] = [
@@ -63,7 +62,7 @@ async fn load(mesh: &mut LocalMesh) -> anyhow::Result<()> {
         let labels = Vec::from_iter((memory > 128).then(|| json!({"key": "require-labels", "value": "node=n1"})));
         let limits = json!({"memory": memory, "concurrency": if pause_ms < 500 { 8 } else { 1 }});
         let action = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits, "annotations": labels});
-        first.client.send(Method::PUT, &path(function), Some(&action), DEADLINE).await?.ok()?;
+        first.client.put(&path(function), &action).await?;
     }
     // Another node knows of this one's ticks, and vetoes its eviction.
     let model = json!({

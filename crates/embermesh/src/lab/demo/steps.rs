@@ -70,7 +70,7 @@ async fn call_everywhere(mesh: &LocalMesh, calls: &mut Vec<Ran>) -> anyhow::Resu
     let mut reused = 0;
     for node in &mesh.nodes[1..] {
         node.await_action("hello").await?;
-        let ran = calls_until_remote(node, "hello", &json!({}), calls).await?;
+        let ran = until_remote(node, "hello", calls).await?;
         let (Proof { container, pid, .. }, warm) = (&ran.proof, &cold.proof.container);
         ensure!(
             container == warm && *pid == cold.proof.pid,
@@ -144,7 +144,7 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
     first.create("warm", "echo", 16).await?;
     let warm = first.invoke("warm", &params).await?.proof.container;
     second.await_action("warm").await?;
-    until_remote(second, "warm", &params).await?;
+    until_remote(second, "warm", &mut Vec::new()).await?;
     let [mut local, mut held, mut fresh, mut echo] = <[Samples; 4]>::default();
     let mut bare_echo = super::echo::Baseline::start().await?;
     // Interleave the call types, so that background load affects them equally.
@@ -165,7 +165,11 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
             for _ in 0..2 {
                 first.invoke("warm", &params).await?;
             }
-            add_sample(&mut fresh, until_remote(second, "warm", &params).await?.served_by(&warm)?, "leased_new")?;
+            add_sample(
+                &mut fresh,
+                until_remote(second, "warm", &mut Vec::new()).await?.served_by(&warm)?,
+                "leased_new",
+            )?;
         }
         bare_echo.measure(TURN, &mut echo).await?;
     }
@@ -384,7 +388,7 @@ async fn hold_slots(mesh: &LocalMesh) -> anyhow::Result<(String, u64)> {
     first.create("slots", "sleep", HELD_SLOTS as u32).await?;
     let warm = first.invoke("slots", &json!({})).await?;
     holder.await_action("slots").await?;
-    until_remote(holder, "slots", &json!({})).await?;
+    until_remote(holder, "slots", &mut Vec::new()).await?;
     // Each call waits briefly for the others. Retry, because gossip may be slow to advertise the remaining slots.
     let params = json!({"ms": 1000, "until": HELD_SLOTS});
     let deadline = Instant::now() + ADVERT_TIMEOUT;
@@ -434,15 +438,11 @@ async fn with_retries<T>(
 }
 
 /// Invokes until a peer serves the call. The advert of a free slot takes time to arrive.
-async fn until_remote(node: &LocalNode, name: &str, params: &Value) -> anyhow::Result<Ran> {
-    calls_until_remote(node, name, params, &mut Vec::new()).await
-}
-
-/// Like `until_remote`, and appends every call to `calls`.
-async fn calls_until_remote(node: &LocalNode, name: &str, params: &Value, calls: &mut Vec<Ran>) -> anyhow::Result<Ran> {
+/// Appends every call to `calls`.
+async fn until_remote(node: &LocalNode, name: &str, calls: &mut Vec<Ran>) -> anyhow::Result<Ran> {
     let began = Instant::now();
     loop {
-        let ran = node.invoke(name, params).await?;
+        let ran = node.invoke(name, &json!({})).await?;
         calls.push(ran.clone());
         if ran.served.starts_with("leased") {
             return Ok(ran);

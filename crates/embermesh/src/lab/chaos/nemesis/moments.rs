@@ -8,7 +8,7 @@ use embermesh_types::fault_api::{FaultsView, Halt};
 use hyper::Method;
 use nix::sys::signal::Signal;
 
-use super::{APPLY_TIMEOUT, Active, Hold, Nemesis, PATH};
+use super::{APPLY_TIMEOUT, Active, Hold, Nemesis, PATH, since};
 use crate::lab::harness::processes;
 use crate::lab::local_mesh::LocalMesh;
 
@@ -25,7 +25,7 @@ impl Active {
 
 impl Nemesis {
     pub(super) async fn notice_moment(&mut self, mesh: &LocalMesh, at: usize, exit: Option<ExitStatus>) {
-        let (now_ms, node, agent) = (self.now_ms(), &mut self.nodes[at], &mesh.nodes[at]);
+        let (now_ms, node, agent) = (since(self.began), &mut self.nodes[at], &mesh.nodes[at]);
         for (n, active) in &mut self.active {
             let fault = &self.faults[*n];
             let Some(trap) = fault.trap().filter(|_| fault.nodes.contains(&node.id) && !active.hit.contains(&node.id))
