@@ -150,7 +150,15 @@ impl Saving<'_> {
     ) -> Result<Saved, CommandError> {
         let mut attempts = 1;
         loop {
-            let contents = self.fetch(folder, history, output).await?;
+            folder.packs.measure_overflow();
+            for file in folder.packs.scrub().map_err(|error| self.unusable(error))? {
+                output.remark(&format!(
+                    "warning: {} was damaged, so check its disk. This backup fetches anew what it needs of that; older ones may stay damaged",
+                    file.display()
+                ));
+            }
+            let mut contents = Fetching::new(self.client, folder, history).run().await?;
+            contents.identity.clone_from(&self.identity);
             match folder.commit(&contents, mesh, wall_ms()) {
                 Ok(name) => {
                     let written_bytes = folder.packs.written_bytes();
@@ -167,23 +175,6 @@ impl Saving<'_> {
             all.retain(|backup| !removed.contains(&backup.name));
             folder.reopen().map_err(|error| self.unusable(error))?;
         }
-    }
-
-    async fn fetch(
-        &self,
-        folder: &mut Folder,
-        history: &History,
-        output: &mut Output<'_>,
-    ) -> Result<Contents, CommandError> {
-        folder.packs.measure_overflow();
-        for file in folder.packs.scrub().map_err(|error| self.unusable(error))? {
-            output.remark(&format!(
-                "warning: {} was damaged, so check its disk. This backup fetches anew what it needs of that; older ones may stay damaged",
-                file.display()
-            ));
-        }
-        let contents = Fetching::new(self.client, folder, history).run().await?;
-        Ok(Contents { identity: self.identity.clone(), ..contents })
     }
 
     fn unusable(&self, error: io::Error) -> CommandError {

@@ -64,10 +64,10 @@ impl Deployment<'_> {
             return Ok((service, Some(Origin { project, ..kept })));
         }
         let is_function = before.exec.is_object() && !before.exec["service"].is_object();
+        let is_worker = service.worker.unwrap_or(before.exec["service"]["worker"] == true);
         let runs_image = runs_image(args, service.run.as_deref(), &before.exec);
         if runs_image || args.settings.kind.is_some() || args.settings.main.is_some() {
             // The command in a server's file is none for a worker.
-            let is_worker = service.worker.unwrap_or(before.exec["service"]["worker"] == true);
             service.run.take_if(|_| is_worker && args.is_of_file("run") && self.is_second());
             if is_worker && args.is_of_file("run") && service.run.is_none() && before.exec["service"]["worker"] != true
             {
@@ -84,7 +84,7 @@ impl Deployment<'_> {
             earlier,
             siblings: if has_others { self.siblings(&project).await } else { Vec::new() },
             procfile,
-            is_worker: service.worker.unwrap_or(before.exec["service"]["worker"] == true),
+            is_worker,
             is_second: self.is_second(),
         };
         let mut origin = Origin { project, ..Origin::default() };

@@ -30,7 +30,6 @@ use tokio::time::timeout;
 use self::inputs::Inputs;
 use self::local::LocalPackage;
 pub(super) use self::platform::Platform;
-use crate::commands::CommandError;
 use crate::commands::cache::Slot;
 use crate::commands::cli::deploy::DeployArgs;
 use crate::commands::folder::{Listing, NODE_MODULES, Patterns};
@@ -118,19 +117,6 @@ impl Installer {
         asks && !own.entries.iter().any(|entry| entry.is_module() || entry.name.ends_with(".dist-info"))
     }
 
-    pub(super) async fn modules(
-        self,
-        own: &Listing,
-        platform: &Platform,
-        terms: &Terms,
-        anew: bool,
-        output: &mut Output<'_>,
-    ) -> Result<Listing, CommandError> {
-        self.cached_or_new(own, platform, terms, anew, output).await.map_err(|error| {
-            CommandError::Input(format!("the modules were not installed, and nothing was changed: {error}"))
-        })
-    }
-
     /// Adds the modules to the folder's own entries, and tells the user what is packed.
     pub(super) fn join(self, args: &DeployArgs, own: &mut Listing, mut modules: Listing, output: &mut Output<'_>) {
         own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(NODE_MODULES));
@@ -146,7 +132,8 @@ impl Installer {
         own.entries.append(&mut modules.entries);
     }
 
-    async fn cached_or_new(
+    /// The modules from the cache, or else newly installed ones.
+    pub(super) async fn modules(
         self,
         own: &Listing,
         platform: &Platform,

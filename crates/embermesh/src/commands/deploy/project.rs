@@ -95,7 +95,10 @@ impl<'a> Deployment<'a> {
             Some(known) => (known, false),
             None => (Platform::of_nodes(installer, self).await?, *reinstall),
         };
-        let modules = installer.modules(&listing, self.platform.insert(platform), &terms, anew, output).await?;
+        let modules = installer.modules(&listing, self.platform.insert(platform), &terms, anew, output).await;
+        let modules = modules.map_err(|error| {
+            CommandError::Input(format!("the modules were not installed, and nothing was changed: {error}"))
+        })?;
         if listing.entries.iter().any(|entry| entry.has_changed()) {
             listing = Listing::of(folder, &pack).map_err(unusable)?;
         }

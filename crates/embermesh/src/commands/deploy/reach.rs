@@ -27,15 +27,14 @@ impl Reach {
         {
             reach.replace_local_urls(ingress, node, deployed.private);
         }
+        let (namespace, name) = deployed.action.split_once('/').unwrap_or_default();
         if let Some(address) = &deployed.internal_addr {
-            let (namespace, name) = deployed.action.split_once('/').unwrap_or_default();
             reach.lines.push(address.clone());
             reach.notes.push(format!(
                 "only the containers of {namespace} reach it there; `embermesh forward {name}` brings it to this machine"
             ));
         }
         if deployed.private {
-            let (namespace, name) = deployed.action.split_once('/').unwrap_or_default();
             reach.notes.push(format!(
                 "the service is private: a browser asks for a key, and other callers send it as X-Embermesh-Key. `embermesh key \
                  create {namespace} --visit {name}` makes one; --public needs none"
