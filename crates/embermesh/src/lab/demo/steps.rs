@@ -165,11 +165,8 @@ async fn sample_one_container(mesh: &LocalMesh) -> anyhow::Result<[Samples; 4]> 
             for _ in 0..2 {
                 first.invoke("warm", &params).await?;
             }
-            add_sample(
-                &mut fresh,
-                until_remote(second, "warm", &mut Vec::new()).await?.served_by(&warm)?,
-                "leased_new",
-            )?;
+            let ran = until_remote(second, "warm", &mut Vec::new()).await?;
+            add_sample(&mut fresh, ran.served_by(&warm)?, "leased_new")?;
         }
         bare_echo.measure(TURN, &mut echo).await?;
     }

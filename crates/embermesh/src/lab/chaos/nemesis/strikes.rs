@@ -5,7 +5,7 @@ use embermesh_chaos::table;
 use embermesh_types::fault_api::FaultsView;
 use hyper::Method;
 
-use super::{APPLY_TIMEOUT, Nemesis, PATH, TrafficHandle};
+use super::{APPLY_TIMEOUT, Nemesis, PATH, TrafficHandle, since};
 use crate::lab::local_mesh::LocalMesh;
 
 impl Nemesis {
@@ -73,7 +73,7 @@ impl Nemesis {
             }
             active.broken = table::broken_container(fault, &view);
             if active.broken.is_some() {
-                active.from_ms = self.began.elapsed().as_millis() as u64;
+                active.from_ms = since(self.began);
             }
         }
     }
