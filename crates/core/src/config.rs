@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use crate::mutations::{Mutation, on};
 use crate::placement::Dedication;
 use crate::time::{MS, Micros, SECOND};
 
+/// The window of an urgent pause is `urgent_window` divided by this.
+const SHORT_WINDOW_DIVISOR: u64 = 10;
 /// After an [`Input::Streamed`](crate::Input::Streamed), the driver may leave out further ones for so long.
 pub const STREAM_REPORTS_US: Micros = SECOND;
 
@@ -237,6 +240,16 @@ impl Config {
     /// How long an idle container stays unpaused.
     pub fn pause_after_us(&self, slots: u32) -> Micros {
         if slots > 1 { self.concurrent_grace_us } else { self.pause_grace_us }
+    }
+
+    /// The window of a pause that makes room. A veto that misses it costs only a resume.
+    pub(crate) fn short_window_us(&self) -> Micros {
+        self.urgent_window_us.div_ceil(SHORT_WINDOW_DIVISOR)
+    }
+
+    /// How long an owner accepts runs after a grant or a renewing run.
+    pub(crate) fn accepts_us(&self) -> Micros {
+        self.ttl_us + if on(Mutation::NoGrace) { 0 } else { self.grace_us }
     }
 }
 

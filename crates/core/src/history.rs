@@ -18,6 +18,7 @@ mod streams;
 mod table;
 mod turns;
 
+use crate::config::Config;
 use crate::container::{Cause, Lifecycle};
 use crate::ids::{
     ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId, StreamId,
@@ -75,6 +76,25 @@ pub struct Premises {
     /// The longest that a stream goes uncut in a container that retires or gives way.
     #[cfg_attr(feature = "serde", serde(default))]
     pub stream_grace_us: Micros,
+}
+
+impl Premises {
+    pub(crate) fn of(cfg: &Config) -> Self {
+        Self {
+            accepts_us: cfg.accepts_us(),
+            late_after_us: cfg.gossip_interval_us,
+            max_hold_us: cfg.max_hold_us,
+            memory_mb: cfg.memory_mb + cfg.swap_mb,
+            // A history does not show how much of the swap can be had.
+            turn_us: (cfg.swap_mb == 0).then_some(cfg.turn_us),
+            max_wait_us: cfg.max_queue_wait_us,
+            max_promise_wait_us: cfg.max_promise_wait_us,
+            rounds_within_us: cfg.rounds_within_us(),
+            news_within_us: cfg.news_within_us(),
+            excess_within_us: 2 * cfg.permit_kept_us(),
+            stream_grace_us: cfg.stream_grace_us,
+        }
+    }
 }
 
 /// What a history record states. Containers are named by their number where they are the node's own.

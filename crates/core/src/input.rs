@@ -157,7 +157,7 @@ pub enum Input {
         old: Arc<ActionSpec>,
         new: Arc<ActionSpec>,
     },
-    /// Stops a service and lets its requests wait, while its volume moves or is filled. [`Node::holds`](crate::Node::holds)
+    /// Stops a service and lets its requests wait, while its volume moves or is filled. [`holds`](crate::node::Inventory::holds)
     /// tells whether it has begun, which it does not during a switch.
     HoldBegan {
         spec: Arc<ActionSpec>,
@@ -422,7 +422,7 @@ pub enum Input {
         /// The memory that the containers' compressed pages take. `None` if the engine can't move pages from there to the disk.
         pool_mb: Option<u64>,
     },
-    /// The engine has done what [`Node::next_page_out`](crate::Node::next_page_out) asked for, as far as it could.
+    /// The engine has done what [`Pager::next`](crate::node::Pager::next) asked for, as far as it could.
     PagedOut {
         container: u64,
         what: PageOut,

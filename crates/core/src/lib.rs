@@ -25,7 +25,7 @@
 //!    slot or the memory.
 //! 4. It says that a request was never sent, or a run never started, only if that is certain. The core then runs the
 //!    call elsewhere.
-//! 5. It reports peers with `PeerUp`, `PeerProfile` and `PeerDown`, and regularly tells them [`Node::room`] and
+//! 5. It reports peers with `PeerUp`, `PeerProfile` and `PeerDown`, and regularly tells them [`node::Memory::room`] and
 //!    [`Node::draining`] as `PeerFacts`. It carries the messages of the second table, which may be lost, late or repeated.
 //!    But the newest value that was published in a slot or page has to reach every peer, also one that joins later, and
 //!    no older value may follow it.

@@ -14,7 +14,7 @@
 //! | `deployments` | trials and switches |
 //! | `membership` | peers, adverts, sick nodes and drains |
 //! | `action`, `actions` | what is kept for an action, and how it is learnt, revised and forgotten |
-//! | `inspect`, `stay` | what the node shows of itself, and why a container is still here |
+//! | `inspect`, `stay` | the parts that a driver may read, and why a container is still here |
 
 mod action;
 mod actions;
@@ -35,14 +35,13 @@ mod views;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use crate::config::Config;
 use crate::estimates::Estimates;
 use crate::fitness::Fitness;
-use crate::history::{Fact, Premises, Record};
+use crate::history::Fact;
 use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
@@ -51,15 +50,14 @@ use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
 use crate::parts::demand_sums::DemandSums;
-use crate::parts::dirty::Dirty;
+use crate::parts::effects::Effects;
 use crate::parts::evictions::Evictions;
 use crate::parts::failed_starts::FailedStarts;
 use crate::parts::heard_intents::HeardIntents;
 use crate::parts::held_leases::HeldLeases;
 use crate::parts::lines::Lines;
-use crate::parts::own_adverts::OwnAdverts;
-use crate::parts::peer_view::PeerView;
 use crate::parts::pool::ContainerPool;
+use crate::parts::random::Random;
 use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
@@ -82,16 +80,18 @@ use membership::drain::Drain;
 use membership::offers::Offers;
 use membership::successions::Successions;
 use placement::home::HomeStep;
-use pool::page_outs::Pager;
 use timers::{Timer, Timers};
+use views::MissingBytes;
 
-pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
+pub use crate::parts::own_adverts::OwnAdverts;
+pub use crate::parts::peer_view::PeerView;
+pub use inspect::ContainerView;
 pub use placement::bottleneck::Bottleneck;
 pub use placement::forecast::FORECAST_US;
-pub use pool::page_outs::PageOut;
+pub use pool::page_outs::{PageOut, Pager};
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
-pub use views::Placement;
+pub use views::{Activations, Copies, Hosts, IntentView, Inventory, LeaseView, Memory, Placement, UnfinishedView};
 
 /// The protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -133,7 +133,7 @@ pub struct Node {
 /// Limit on actions served in one step, beside a few rounds for each known action, since a step may touch them all.
 const MOST_ROUNDS: usize = 10_000;
 
-/// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
+/// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, a step's effects.
 /// Two nodes that differ only here are the same state to a model checker. docs/internals/testing.md says what that hides.
 #[derive(Debug, Clone)]
 struct Env {
@@ -146,19 +146,15 @@ struct Env {
     prices: Prices,
     processors: Processors,
     demand_sums: DemandSums,
-    /// What this node lacks of each bundle, by namespace and hash.
-    missing_bytes: BTreeMap<String, u64>,
+    missing_bytes: MissingBytes,
     evictions: Evictions,
     failed_starts: FailedStarts,
     absences: Absences,
     pager: Pager,
-    random: u64,
-    out: Vec<Output>,
-    dirty: Dirty,
+    random: Random,
+    effects: Effects,
     /// The use of memory has changed since claims were last served.
     memory_moved: bool,
-    /// The step number, if this node records its history.
-    step: Option<u64>,
 }
 
 impl PartialEq for Env {
@@ -229,16 +225,14 @@ impl Node {
                 prices: Prices::default(),
                 processors: Processors::default(),
                 demand_sums: DemandSums::default(),
-                missing_bytes: BTreeMap::new(),
+                missing_bytes: MissingBytes::default(),
                 evictions: Evictions::default(),
                 failed_starts: FailedStarts::default(),
                 absences: Absences::default(),
                 pager: Pager::default(),
-                random: seed | 1,
-                out: Vec::new(),
-                dirty: Dirty::default(),
+                random: Random::new(seed),
+                effects: Effects::default(),
                 memory_moved: false,
-                step: None,
             },
         }
     }
@@ -277,7 +271,7 @@ impl Node {
 
     /// Makes this node emit its history as [`Output::History`], from its first step on.
     pub fn with_history(mut self) -> Self {
-        self.env.step = Some(0);
+        self.env.effects.begin_history(self.id.clone(), self.epoch);
         self
     }
 
@@ -285,14 +279,14 @@ impl Node {
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.now = self.now.max(now);
         self.quotas.set_now(self.now);
-        std::mem::swap(&mut self.env.out, out);
-        self.begin_step();
+        std::mem::swap(&mut self.env.effects.outputs, out);
+        self.env.effects.begin_step(self.now, &self.env.cfg);
         if self.timers.next().is_some_and(|at| at <= self.now) {
             self.fire_due();
         }
         self.take(input);
         self.settle();
-        std::mem::swap(&mut self.env.out, out);
+        std::mem::swap(&mut self.env.effects.outputs, out);
         // A planted bug is left for the checkers to find.
         debug_assert!(is_any_on() || self.check() == Ok(()), "{:?}", self.check());
     }
@@ -300,27 +294,6 @@ impl Node {
     /// When to call [`Node::handle`] at the latest, with [`Input::Tick`] if nothing else.
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.next()
-    }
-
-    pub fn id(&self) -> &NodeId {
-        &self.id
-    }
-
-    pub fn epoch(&self) -> Epoch {
-        self.epoch
-    }
-
-    /// When it made its last step.
-    pub fn now(&self) -> Time {
-        self.now
-    }
-
-    pub fn quotas(&self) -> &Quotas {
-        &self.quotas
-    }
-
-    pub fn estimates(&self) -> &Estimates {
-        &self.env.estimates
     }
 
     /// What must hold between steps; the message names the invariant.
@@ -369,19 +342,19 @@ impl Node {
     /// An action to be served; when there is none left, those whose claims are now met.
     fn next_dirty(&mut self) -> Option<ActionId> {
         // Quotas come first, so that no run goes to a container that has lost its permit.
-        while self.quotas.has_decisions() || (self.env.dirty.is_empty() && self.env.memory_moved) {
+        while self.quotas.has_decisions() || (self.env.effects.dirty.is_empty() && self.env.memory_moved) {
             if self.quotas.has_decisions() {
                 self.settle_quotas();
             } else {
                 self.serve_claims();
             }
         }
-        self.env.dirty.pop()
+        self.env.effects.dirty.pop()
     }
 
     /// Marks an action to be served before the step ends.
     fn touch(&mut self, action: &ActionId) {
-        self.env.dirty.mark(action);
+        self.env.effects.touch(action);
     }
 
     fn touch_container(&mut self, number: u64) {
@@ -391,50 +364,19 @@ impl Node {
     }
 
     fn emit(&mut self, output: Output) {
-        if self.env.step.is_some()
-            && let Some(what) = Fact::of_output(&output)
-        {
-            self.record(|_| what);
-        }
-        self.env.out.push(output);
+        self.env.effects.emit(output);
     }
 
     fn note(&mut self, event: Event) {
-        self.emit(Output::Event(event));
-    }
-
-    fn begin_step(&mut self) {
-        let Some(step) = &mut self.env.step else { return };
-        *step += 1;
-        if *step == 1 {
-            self.record(|node| {
-                Fact::Began(Premises {
-                    accepts_us: node.accepts_us(),
-                    late_after_us: node.cfg().gossip_interval_us,
-                    max_hold_us: node.cfg().max_hold_us,
-                    memory_mb: node.cfg().memory_mb + node.cfg().swap_mb,
-                    // A history does not show how much of the swap can be had.
-                    turn_us: (node.cfg().swap_mb == 0).then_some(node.cfg().turn_us),
-                    max_wait_us: node.cfg().max_queue_wait_us,
-                    max_promise_wait_us: node.cfg().max_promise_wait_us,
-                    rounds_within_us: node.cfg().rounds_within_us(),
-                    news_within_us: node.cfg().news_within_us(),
-                    excess_within_us: 2 * node.cfg().permit_kept_us(),
-                    stream_grace_us: node.cfg().stream_grace_us,
-                })
-            });
-        }
+        self.env.effects.note(event);
     }
 
     /// Emits a history record, if history is enabled.
     fn record(&mut self, what: impl FnOnce(&Node) -> Fact) {
-        let Some(step) = self.env.step else { return };
-        let record = Record { at: self.now, node: self.id.clone(), epoch: self.epoch, step, what: what(self) };
-        self.env.out.push(Output::History(Box::new(record)));
-    }
-
-    fn cfg(&self) -> &Config {
-        &self.env.cfg
+        if self.env.effects.has_history() {
+            let what = what(self);
+            self.env.effects.record(|| what);
+        }
     }
 
     fn next_arrival(&mut self) -> u64 {
@@ -444,15 +386,5 @@ impl Node {
 
     fn container_id(&self, number: u64) -> ContainerId {
         ContainerId { owner: self.id.clone(), epoch: self.epoch, number }
-    }
-
-    /// xorshift: good enough to spread choices.
-    fn random(&mut self, below: usize) -> usize {
-        let mut x = self.env.random;
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        self.env.random = x;
-        (x % below.max(1) as u64) as usize
     }
 }

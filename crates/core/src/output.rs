@@ -196,7 +196,7 @@ pub enum Output {
         container: u64,
         is_protected: bool,
     },
-    /// Move the service's volume to that peer, for as long as [`Node::offers_volume`](crate::Node::offers_volume) holds.
+    /// Move the service's volume to that peer, for as long as [`offers_volume`](crate::node::Memory::offers_volume) holds.
     OfferVolume {
         action: ActionId,
         heir: NodeId,
@@ -213,7 +213,7 @@ pub enum Output {
         hash: ActionHash,
         advert: Advert,
     },
-    /// One page of this node's list has changed: see [`Node::list_page`](crate::Node::list_page).
+    /// One page of this node's list has changed: see [`OwnAdverts::page`](crate::node::OwnAdverts::page).
     PublishList {
         page: usize,
     },

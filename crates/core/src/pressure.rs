@@ -39,7 +39,7 @@ pub struct ProcessorUse {
     pub busy_percent: u32,
     /// What the node may use, in percent of one processor.
     pub available_percent: u32,
-    /// What the [measured containers](crate::Node::measured_containers) have used, in the same unit.
+    /// What the [measured containers](crate::node::Inventory::measured_containers) have used, in the same unit.
     pub containers: Vec<(u64, u32)>,
 }
 

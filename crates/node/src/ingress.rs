@@ -181,7 +181,9 @@ impl Ingress {
             None => {}
         }
         let spec = self.actions.catalog().spec(action);
-        if self.actions.fits_nowhere(action).is_some() || self.context.driver().look(|core| core.is_hopeless(&spec)) {
+        if self.actions.fits_nowhere(action).is_some()
+            || self.context.driver().look(|core| core.copies().is_hopeless(&spec))
+        {
             return Err(Refusal::Unhealthy("no live node can run this service"));
         }
         Ok(refusal::plain(StatusCode::OK, "ok"))

@@ -145,7 +145,7 @@ impl Operations {
     pub(crate) async fn veto(&self, intent: &str, hold: Option<Duration>) -> Result<(), OperatorError> {
         let id: IntentId = parse(intent)?;
         let known = self.context.driver().look_now(|core| {
-            core.intents().iter().any(|i| i.notice.container == id.container && i.notice.round == id.round)
+            core.inventory().intents().iter().any(|i| i.notice.container == id.container && i.notice.round == id.round)
         });
         if !known {
             return Err(OperatorError::NotFound(format!(
@@ -172,7 +172,8 @@ impl Operations {
         let (id, mut events): (ContainerId, _) = (parse(container)?, self.context.telemetry().core_events());
         let opened = async {
             loop {
-                let (is_here, intents) = self.context.driver().look_now(|core| (core.owns(&id), core.intents()));
+                let (is_here, intents) =
+                    self.context.driver().look_now(|core| (core.owns(&id), core.inventory().intents()));
                 match intents.into_iter().find(|intent| intent.notice.container == id) {
                     _ if !is_here => return Err(OperatorError::NotFound(format!("container {id} is not here"))),
                     Some(open) => return Ok(IntentId { container: id.clone(), round: open.notice.round }),
@@ -191,8 +192,8 @@ impl Operations {
     pub(crate) async fn release(&self, lease: &str) -> Result<(), OperatorError> {
         let id: LeaseId = parse(lease)?;
         let (held, holder) = self.context.driver().look_now(|core| {
-            let held = core.held_leases().any(|l| l.owner == id.owner && l.fence == id.fence);
-            let mut granted = core.granted_leases().filter(|l| l.owner == id.owner && l.fence == id.fence);
+            let held = core.inventory().held_leases().any(|l| l.owner == id.owner && l.fence == id.fence);
+            let mut granted = core.inventory().granted_leases().filter(|l| l.owner == id.owner && l.fence == id.fence);
             (held, granted.next().map(|l| l.holder))
         });
         match holder {

@@ -108,13 +108,13 @@ impl<D: Default> Host<D> {
     }
 
     pub(crate) fn publish_page(&mut self, page: usize) {
-        self.pages.extend(self.node.as_ref().map(|node| (page, node.list_page(page).collect())));
+        self.pages.extend(self.node.as_ref().map(|node| (page, node.adverts().page(page).collect())));
     }
 
     pub(crate) fn gossip_state(&self) -> GossipState {
         let room = |node: &Node| match self.tells_only_free {
-            true => Room::free(self.config.memory_mb.saturating_sub(node.memory_used_mb())),
-            false => node.room(),
+            true => Room::free(self.config.memory_mb.saturating_sub(node.memory().used_mb())),
+            false => node.memory().room(),
         };
         let facts = self.node.as_ref().map(|node| (node.draining(), room(node)));
         GossipState { epoch: self.epoch, facts, adverts: self.adverts.clone(), pages: self.pages.clone() }

@@ -193,4 +193,10 @@ impl Container {
             served_at: None,
         })
     }
+
+    pub(crate) fn note_successor_asked(&mut self, now: Time) {
+        if let Some(checks) = &mut self.vitals.0.failed_checks {
+            checks.successor_asked_at.get_or_insert(now);
+        }
+    }
 }

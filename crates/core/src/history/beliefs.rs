@@ -146,7 +146,7 @@ pub(super) struct Belief {
 /// back, because the recall may still be in flight.
 pub(super) fn beliefs<'a>(ledger: &'a Ledger, glance: &'a Glance<'_>) -> impl Iterator<Item = Belief> + 'a {
     let believed = glance.nodes.iter().flat_map(|(node, clock)| {
-        let unexpired = node.held_leases().filter(move |lease| *clock < node.now() + lease.expires_in_us);
+        let unexpired = node.inventory().held_leases().filter(move |lease| *clock < node.now() + lease.expires_in_us);
         unexpired.map(|lease| Belief { container: lease.container, fence: lease.fence, slots: lease.slots })
     });
     believed.filter(|belief| {

@@ -459,7 +459,7 @@ mod tests {
                     let paused = Input::PauseEnded { container: 1, charge_mb: Some(256) };
                     step(&mut judge, &mut node, second * 1_000_000 + 1, paused);
                 }
-                opened = node.intents().first().map(|i| i.notice.round).filter(|_| second > 600);
+                opened = node.inventory().intents().first().map(|i| i.notice.round).filter(|_| second > 600);
                 if opened.is_some() {
                     break;
                 }
@@ -468,7 +468,7 @@ mod tests {
             let at = node.now().0 + 1;
             step(&mut judge, &mut node, at, input);
             let next = step(&mut judge, &mut node, at + 1, Input::Tick);
-            assert_eq!(node.intents().is_empty(), right, "{next:?}");
+            assert_eq!(node.inventory().intents().is_empty(), right, "{next:?}");
         }
     }
 

@@ -20,6 +20,7 @@ use crate::aside::Aside;
 use crate::config::Config;
 use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId};
+use crate::node::intents::askers::Askers;
 use crate::parts::PerAction;
 use crate::parts::backlog::Queue;
 use crate::parts::claims::Claimed;
@@ -78,8 +79,7 @@ pub(super) struct Action {
     pub(super) lead: Option<Lead>,
     /// Until when a peer is not asked again for what it denied.
     pub(super) backoff: BTreeMap<(NodeId, Ask), Time>,
-    /// Peers that requested the action, with the time of their last request. They are notified of intents.
-    pub(super) askers: BTreeMap<NodeId, Time>,
+    pub(super) askers: Askers,
     pub(super) published: Option<Published>,
     /// Timers that are armed, so that there is one of each.
     pub(super) decide_armed: bool,
@@ -161,7 +161,7 @@ impl Action {
             home: HomeStep::Unasked,
             lead: None,
             backoff: BTreeMap::new(),
-            askers: BTreeMap::new(),
+            askers: Askers::default(),
             published: None,
             decide_armed: false,
             forget_armed: false,
@@ -254,9 +254,7 @@ impl Actions {
 
     /// Forgets when the peer asked, not that it did.
     pub(super) fn forget_asker(&mut self, peer: &NodeId) {
-        for at in self.by_name.values_mut().filter_map(|action| action.askers.get_mut(peer)) {
-            *at = Time::FAR;
-        }
+        self.by_name.values_mut().for_each(|action| action.askers.forget_time(peer));
     }
 
     pub(super) fn check(&self) -> Result<(), String> {

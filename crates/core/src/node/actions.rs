@@ -63,7 +63,7 @@ impl Node {
                         self.retire(number);
                     }
                 }
-                self.withdraw_advert(old, published);
+                self.advertiser().withdraw(old, published);
                 self.promote_trial(&name);
                 self.abandon_switch(&name);
                 self.follow_trial(&name);
@@ -76,7 +76,7 @@ impl Node {
     }
 
     pub(super) fn handle_deleted(&mut self, action: &ActionId, revision: &Revision) {
-        self.void_price(action);
+        self.env.prices.void_action(action, &mut self.env.effects);
         self.end_one_offs(action);
         if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
             self.end_action(action);
@@ -90,7 +90,7 @@ impl Node {
         let waiting = state.queued();
         let containers: Vec<u64> = state.containers.iter().copied().collect();
         for activation in waiting {
-            self.refuse(activation, Refusal::Deleted);
+            self.queueing().refuse(activation, Refusal::Deleted);
         }
         self.deny_all_waiting(action, Denial::UnknownAction);
         self.drop_claims_of(action);
@@ -100,16 +100,8 @@ impl Node {
         self.touch(action);
     }
 
-    pub(super) fn forget_due(&mut self, action: &ActionId) {
-        if let Some(state) = self.actions.get_mut(action) {
-            state.forget_armed = false;
-            self.touch(action);
-        }
-    }
-
     /// Drops the state of an action that this node has nothing to do with any more.
     pub(super) fn forget_if_unused(&mut self, action: &ActionId) {
-        let now = self.now;
         let Some(state) = self.actions.get_mut(action) else { return };
 
         let unused = state.queue.is_empty()
@@ -122,7 +114,7 @@ impl Node {
             && state.claims.count() == 0
             && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()
-            && state.warmth.asked(now) == 0
+            && state.warmth.asked(self.now) == 0
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
@@ -139,7 +131,7 @@ impl Node {
             .max(state.gone_news_until)
             .max(state.warmth.declines_until)
         {
-            Some(until) if now < until => {
+            Some(until) if self.now < until => {
                 if !std::mem::replace(&mut state.forget_armed, true) {
                     self.timers.arm(until, Timer::Forget(action.clone()));
                 }

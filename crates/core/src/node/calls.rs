@@ -2,7 +2,8 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `origin` | own activations: queue, binding to a slot, refusal |
+//! | `origin` | own activations: admission, binding to a slot, the end of a run |
+//! | `queueing` | their queues, deadlines and refusals |
 //! | `slots` | which idle slot a call takes |
 //! | `acquire` | the ladder: what each way to the next slot costs |
 //! | `choice` | which of those ways is taken |
@@ -12,4 +13,5 @@ mod acquire;
 pub(super) mod causes;
 mod choice;
 mod origin;
+mod queueing;
 mod slots;

@@ -4,32 +4,26 @@
 //!
 //! | file | subject |
 //! | --- | --- |
+//! | `askers` | the peers that are told of an intent |
 //! | `vetoes` | the peers' side of an intent |
 //! | `offers` | the rounds for only copies that get a successor before they are evicted |
 //! | `work` | the vetoes of programs that work between requests |
 
+pub(super) mod askers;
 mod offers;
 mod relief;
 mod vetoes;
 mod work;
 
-use std::collections::BTreeSet;
-
-use super::{Action, Node, Timer};
+use super::{Node, Timer};
 use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionHash, ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
+use crate::node::views::Memory;
 use crate::output::{EndCause, Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
 use crate::policy::VetoReason;
-use crate::time::{MS, Micros, SECOND, Time};
-
-/// The peers that are told of a slow action's removal directly.
-const MOST_TOLD: usize = 16;
-/// A peer is told of an action's intents directly for this long after its last Reserve.
-const RECENT_ASKER_US: Micros = 60 * SECOND;
-/// The window of an urgent pause or sleep is `urgent_window` divided by this.
-const SHORT_WINDOW_DIVISOR: u64 = 10;
+use crate::time::{MS, Micros, Time};
 
 impl Node {
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
@@ -39,8 +33,12 @@ impl Node {
         let now = self.now;
         let action = self.actions.get(&self.pool.get(number)?.action)?;
         let is_costly = kind == IntentKind::Remove && self.costs().is_slow(action);
-        let to = if is_costly { self.all_concerned(action) } else { self.recent_askers(action) };
-        let window_us = self.window_us(kind, cause, !to.is_empty());
+        let to = if is_costly {
+            action.askers.all_concerned(action.hash, &self.peers)
+        } else {
+            action.askers.recent(&self.peers, now)
+        };
+        let window_us = window_us(kind, cause, !to.is_empty(), self.memory());
         let forced = cause.insists();
         let OpenIntent { round, closes_at, last_word, .. } =
             *self.pool.open_round(number, kind, cause, window_us, now)?;
@@ -63,7 +61,7 @@ impl Node {
         if is_costly {
             self.reconsider_removals(hash);
         }
-        self.note_removal(&notice);
+        self.env.evictions.note(&notice, self.claims.room_for(), now);
         self.emit(Output::SendIntent { to, gossip: kind == IntentKind::Remove, notice });
         if forced {
             self.recall_all(number);
@@ -76,76 +74,32 @@ impl Node {
         Some(intent)
     }
 
-    /// The live peers that are told of the action's intents directly.
-    fn recent_askers(&self, action: &Action) -> Vec<NodeId> {
-        let recent = action
-            .askers
-            .iter()
-            .filter(|(peer, at)| self.now.since(**at) < RECENT_ASKER_US && self.peers.is_live(peer));
-        recent.map(|(peer, _)| peer.clone()).collect()
-    }
-
-    /// Any peer may have a schedule of the action. In a large mesh, those that have asked for it or own a copy come first.
-    fn all_concerned(&self, action: &Action) -> Vec<NodeId> {
-        let known = action.askers.keys().chain(self.peers.owners(action.hash).map(|(peer, _)| peer));
-        let mut seen = BTreeSet::new();
-        let peers = known.chain(self.peers.live().map(|(peer, _)| peer));
-        peers.filter(|peer| self.peers.is_live(peer) && seen.insert(*peer)).take(MOST_TOLD).cloned().collect()
-    }
-
-    /// A waiting call waits only for vetoes that can come and would count. Gossip is slower than an urgent window.
-    fn window_us(&self, kind: IntentKind, cause: Cause, has_askers: bool) -> Micros {
-        match (cause, kind) {
-            (Cause::Demand | Cause::Limit, _) => 0,
-            (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
-            (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
-            (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
-            (Cause::Idle | Cause::Drain | Cause::Offer | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
-        }
-    }
-
-    /// The window of a pause that makes room. A veto that misses it costs only a resume.
-    pub(super) fn short_window_us(&self) -> Micros {
-        self.cfg().urgent_window_us.div_ceil(SHORT_WINDOW_DIVISOR)
-    }
-
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
         self.end_offer(number);
-        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| c.is_finishing_work(self.now)) {
-            return self.end_work(number);
-        }
-        let answer = self.check_intent_request(number, kind, force);
-        let answer = match answer {
-            Err(problem) => Err(problem),
-            // Only the end of a container needs no round.
-            Ok(()) if force && kind == IntentKind::Remove => {
-                let round = self.pool.get(number).map_or(0, |c| c.rounds.last());
-                self.emit(Output::IntentAnswer {
-                    container: number,
-                    answer: Ok(IntentId { container: self.container_id(number), round }),
-                });
-                self.note_end_cause(number, EndCause::Operator);
-                return self.retire(number);
-            }
-            Ok(()) => {
-                let held = self.pool.get(number).map_or(0, |c| c.rounds.hold_until.since(self.now) / MS);
-                let cause = if force { Cause::Force } else { Cause::Operator };
-                self.open_intent(number, kind, cause)
-                    .inspect(|intent| self.veto_for_program(intent))
-                    .ok_or(IntentProblem::Held(held))
-            }
+        let answer = |answer| Output::IntentAnswer { container: number, answer };
+        let Some(container) = self.pool.get(number) else {
+            return self.emit(answer(Err(IntentProblem::UnknownContainer)));
         };
-        self.emit(Output::IntentAnswer { container: number, answer });
-    }
-
-    fn check_intent_request(&self, number: u64, kind: IntentKind, force: bool) -> Result<(), IntentProblem> {
-        let container = self.pool.get(number).ok_or(IntentProblem::UnknownContainer)?;
-        if !container.fits(kind) {
-            return Err(IntentProblem::WrongState(container.state()));
-        }
-        match &container.intent {
-            Some(open) if !force || kind == IntentKind::Pause => Err(IntentProblem::AlreadyOpen(open.round)),
-            _ => Ok(()),
+        // Only the end of a container needs no round.
+        let needs_no_round = force && kind == IntentKind::Remove;
+        let last_round = IntentId { container: self.container_id(number), round: container.rounds.last() };
+        if needs_no_round && container.is_finishing_work(self.now) {
+            self.emit(answer(Ok(last_round)));
+            self.pool.change(number, |container| container.work.0.ends_at = Some(self.now));
+            self.end_if_retired(number);
+        } else if !container.fits(kind) {
+            self.emit(answer(Err(IntentProblem::WrongState(container.state()))));
+        } else if needs_no_round {
+            self.emit(answer(Ok(last_round)));
+            self.note_end_cause(number, EndCause::Operator);
+            self.retire(number);
+        } else if let Some(open) = &container.intent {
+            self.emit(answer(Err(IntentProblem::AlreadyOpen(open.round))));
+        } else {
+            let held_ms = container.rounds.hold_until.since(self.now) / MS;
+            let intent = self.open_intent(number, kind, if force { Cause::Force } else { Cause::Operator });
+            intent.iter().for_each(|intent| self.veto_for_program(intent));
+            self.emit(answer(intent.ok_or(IntentProblem::Held(held_ms))));
         }
     }
 
@@ -177,13 +131,12 @@ impl Node {
         hold_us: Micros,
         reason: VetoReason,
     ) {
-        let now = self.now;
         let max_hold = self.cfg().max_hold_us;
         let own = container.owner == self.id && container.epoch == self.epoch;
         let open = if own { self.pool.get_mut(container.number).and_then(|c| c.intent.as_mut()) } else { None };
         let counted = open
             .filter(|i| i.round == round || on(Mutation::OldRoundVeto))
-            .is_some_and(|i| i.veto(&from, hold_us, max_hold, now));
+            .is_some_and(|i| i.veto(&from, hold_us, max_hold, self.now));
         self.record(|_| Fact::Veto { from: from.clone(), container: container.clone(), round, hold_us, counted });
         if counted {
             let hold_us = hold_us.min(max_hold);
@@ -191,7 +144,7 @@ impl Node {
                 vetoed.vetoed_by.0.insert(from.clone(), reason);
             }
             if reason == VetoReason::Successor {
-                self.note_offer_accepted(container.number);
+                self.actions.change(&self.pool[container.number].action, |it| it.moves.note_accepted(container.number));
             }
             self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us, reason });
         } else {
@@ -205,7 +158,6 @@ impl Node {
     /// The window of a round has closed: commit, or cancel and say why.
     pub(super) fn close_window(&mut self, number: u64) {
         let now = self.now;
-        let late_after = self.cfg().gossip_interval_us;
         let id = self.container_id(number);
         let Some(container) = self.pool.get_mut(number) else { return };
         let Some(intent) = container.intent.as_mut() else { return };
@@ -217,7 +169,7 @@ impl Node {
         }
         let kind = intent.kind;
         let cause = intent.cause;
-        let closing = intent.close(now, late_after);
+        let closing = intent.close(now, self.env.cfg.gossip_interval_us);
         let by: Vec<_> = intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect();
         let hold = intent.longest_hold();
         match closing {
@@ -277,15 +229,15 @@ impl Node {
             self.offer_evicted(IntentId { container: self.container_id(number), round });
         }
         self.end_round(number, IntentEnd::Committed, |_, _| {});
+        self.pool[number].note_if_overruled(number, self.now, &self.env.cfg, &mut self.env.effects);
         match kind {
             IntentKind::Pause => {
-                self.interrupt_work(number, cause);
+                self.pool.change(number, |it| it.interrupt_work(cause, self.now, &self.env.cfg));
                 if self.moved(number, Lifecycle::Pausing) {
                     self.emit(Output::PauseContainer { container: number });
                 }
             }
             IntentKind::Remove => {
-                self.note_if_overruled(number);
                 self.note_end_cause(number, cause.into());
                 self.begin_removal(number);
             }
@@ -326,8 +278,20 @@ impl Node {
             own_waits: node.actions.get(&name).is_some_and(|a| !a.queue.is_empty()),
         });
         if intent.cause.insists() && end != IntentEnd::Committed {
-            self.grant_busy(number);
+            self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
         }
         self.note(Event::IntentClosed { intent: closed, kind: intent.kind, end });
+    }
+}
+
+/// A waiting call waits only for vetoes that can come and would count. Gossip is slower than an urgent window.
+fn window_us(kind: IntentKind, cause: Cause, has_askers: bool, memory: Memory<'_>) -> Micros {
+    let Memory { cfg, claims, peers, .. } = memory;
+    match (cause, kind) {
+        (Cause::Demand | Cause::Limit, _) => 0,
+        (Cause::Memory, _) if !has_askers && (!claims.queued().is_empty() || peers.live_count() == 0) => 0,
+        (Cause::Memory, IntentKind::Pause) => cfg.short_window_us(),
+        (Cause::Memory, IntentKind::Remove) => cfg.urgent_window_us,
+        (Cause::Idle | Cause::Drain | Cause::Offer | Cause::Operator | Cause::Force, _) => cfg.window_us,
     }
 }

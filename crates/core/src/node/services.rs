@@ -20,4 +20,4 @@ pub(super) mod overflow;
 mod pacing;
 pub(super) mod streams;
 mod visitors;
-mod workers;
+pub(super) mod workers;

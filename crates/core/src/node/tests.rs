@@ -235,6 +235,7 @@ impl Rig {
 
     fn published(&self, spec: &ActionSpec) -> Advert {
         self.node
+            .adverts()
             .published()
             .find(|(hash, _)| *hash == spec.action_hash())
             .map(|(_, advert)| advert)

@@ -83,23 +83,39 @@ impl Node {
             match timer {
                 Timer::GiveUp(activation) => self.give_up(activation),
                 Timer::LeaseEnd(container, fence) => self.lease_end(container, fence),
-                Timer::HeldEnd(owner, fence) => self.held_end(owner, fence),
+                Timer::HeldEnd(owner, fence) => self.holder().on_timer(owner, fence),
                 Timer::Idle(container) => self.idle_end(container),
                 Timer::Close(container) => self.close_window(container),
                 Timer::WaitEnd(request) => self.wait_end(&request),
                 Timer::HomeSilent(action) => self.home_silent(&action),
                 Timer::Decide(action) => self.decide_due(&action),
                 Timer::Limits(action) => self.limits_due(&action),
-                Timer::Forget(action) => self.forget_due(&action),
+                Timer::Forget(action) => {
+                    if let Some(state) = self.actions.get_mut(&action) {
+                        state.forget_armed = false;
+                        self.touch(&action);
+                    }
+                }
                 Timer::Claims => self.claims_due(),
                 Timer::Allowance(container) => self.review_allowance(container),
-                Timer::Advert(hash) => self.advert_due(hash),
+                Timer::Advert(hash) => {
+                    if let Some(action) = self.actions.with_hash(hash) {
+                        self.env.effects.touch(&action.spec.action);
+                    }
+                }
                 Timer::Successors => self.successors_due(),
                 Timer::Offers => self.offers_due(),
                 Timer::Drain => self.drain_due(),
-                Timer::Quotas => self.quotas_due(),
+                Timer::Quotas => {
+                    self.quotas_at.take_if(|at| *at <= self.now);
+                    self.quotas.fire_due();
+                    self.settle_quotas();
+                }
                 Timer::Forecast(action) => self.follow_forecast(&action),
-                Timer::KeepWarm(action) => self.keep_warm_due(&action),
+                Timer::KeepWarm(action) => {
+                    self.actions.change(&action, |action| action.warmth.is_armed = false);
+                    self.touch(&action);
+                }
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),
                 Timer::Trial(trial) => self.trial_due(&trial),

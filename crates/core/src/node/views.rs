@@ -11,11 +11,15 @@
 //! | [`Queues`] | how many calls wait, and how many slots they can count on |
 //! | [`Candidates`] | which peer to ask for a slot or a start |
 //! | [`Placement`] | where the driver puts a trial, a switch or a volume |
+//! | [`Inventory`] | which containers, leases and intents this node has, for the driver |
+//! | [`Activations`] | which own calls have not ended, for the driver |
 
+mod activations;
 mod candidates;
 mod copies;
 mod costs;
 mod hosts;
+mod inventory;
 mod memory;
 mod placement;
 mod queues;
@@ -23,11 +27,15 @@ mod starts;
 
 use super::{Env, Node};
 
+pub use activations::{Activations, UnfinishedView};
 pub(super) use candidates::Candidates;
-pub(super) use copies::Copies;
+pub use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
-pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
-pub(super) use memory::{Ahead, Holdings, Memory, Need, Pauses, Survey, Usage, Victim};
+pub use hosts::Hosts;
+pub(super) use hosts::{HostRank, LONGEST_FETCH_US, MissingBytes};
+pub use inventory::{IntentView, Inventory, LeaseView};
+pub use memory::Memory;
+pub(super) use memory::{Ahead, Holdings, Need, Pauses, Survey, Usage, Victim};
 pub use placement::Placement;
 pub(super) use placement::without_volume;
 pub(super) use queues::{Queues, Supply};
@@ -39,7 +47,7 @@ impl Node {
         Costs { now: *now, cfg, actions, pool, prices, estimates }
     }
 
-    pub(super) fn hosts(&self) -> Hosts<'_> {
+    pub fn hosts(&self) -> Hosts<'_> {
         let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
         let is_draining = self.drain.is_active();
         let pressure = self.env.processors.pressure;
@@ -48,14 +56,14 @@ impl Node {
         Hosts { id, profile, is_draining, pressure, paging, peers, quotas, verdicts, missing_bytes }
     }
 
-    pub(super) fn memory(&self) -> Memory<'_> {
+    pub fn memory(&self) -> Memory<'_> {
         let Self { id, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, processors, .. }, .. } = self;
         let costs = self.costs();
         let keep = &*self.env.keep;
         Memory { id, now: self.now, cfg, costs, processors, actions, pool, cells, claims, swap, quotas, peers, keep }
     }
 
-    pub(super) fn copies(&self) -> Copies<'_> {
+    pub fn copies(&self) -> Copies<'_> {
         let Self { actions, pool, peers, quotas, env: Env { cfg, processors, absences, .. }, .. } = self;
         let costs = self.costs();
         let hosts = self.hosts();
@@ -91,5 +99,25 @@ impl Node {
     pub fn placement(&self) -> Placement<'_> {
         let Self { peers, .. } = self;
         Placement { peers, costs: self.costs(), hosts: self.hosts(), memory: self.memory() }
+    }
+
+    pub fn inventory(&self) -> Inventory<'_> {
+        let Self { pool, actions, held, heard, drain, successions, .. } = self;
+        Inventory {
+            epoch: self.epoch,
+            now: self.now,
+            pool,
+            actions,
+            held,
+            heard,
+            drain,
+            successions,
+            memory: self.memory(),
+        }
+    }
+
+    pub fn activations(&self) -> Activations<'_> {
+        let Self { id, actions, backlog, requests, lines, .. } = self;
+        Activations { id, actions, backlog, requests, lines }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::config::Config;
-use crate::ids::ContainerId;
-use crate::output::IntentNotice;
+use crate::ids::{ActionHash, ContainerId};
+use crate::output::{IntentKind, IntentNotice};
 use crate::time::Time;
 
 /// Limit on remembered intents of peers. They are kept for display and to detect duplicates.
@@ -40,5 +40,11 @@ impl HeardIntents {
 
     pub(crate) fn clear(&mut self) {
         self.0.clear();
+    }
+
+    /// The open rounds for the removal of a revision's containers.
+    pub(crate) fn removals(&self, hash: ActionHash, now: Time) -> impl Iterator<Item = &IntentNotice> {
+        let notices = self.open(now).map(|heard| &heard.notice);
+        notices.filter(move |notice| notice.hash == hash && notice.kind == IntentKind::Remove)
     }
 }

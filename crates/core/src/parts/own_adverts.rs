@@ -10,7 +10,7 @@ use crate::output::Advert;
 use crate::time::Time;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct OwnAdverts {
+pub struct OwnAdverts {
     /// What this node gossips, by slot. A slot with an advert of zeros is free.
     slots: Vec<(ActionHash, Advert)>,
     /// Index of the free slots.
@@ -42,11 +42,13 @@ impl Published {
 }
 
 impl OwnAdverts {
-    pub(crate) fn slots(&self) -> &[(ActionHash, Advert)] {
+    /// The content of each advert slot that was ever used.
+    pub fn slots(&self) -> &[(ActionHash, Advert)] {
         &self.slots
     }
 
-    pub(crate) fn published(&self) -> impl Iterator<Item = (ActionHash, Advert)> {
+    /// The adverts that peers should have of this node.
+    pub fn published(&self) -> impl Iterator<Item = (ActionHash, Advert)> {
         self.slots.iter().copied().filter(|(_, advert)| !advert.is_empty())
     }
 
@@ -54,7 +56,8 @@ impl OwnAdverts {
         self.list.iter().copied()
     }
 
-    pub(crate) fn page(&self, page: usize) -> impl Iterator<Item = ActionHash> {
+    /// What peers should have on one page of this node's list.
+    pub fn page(&self, page: usize) -> impl Iterator<Item = ActionHash> {
         self.list.range(ActionHash::on_page(page)).take(PAGE_ACTIONS).copied()
     }
 

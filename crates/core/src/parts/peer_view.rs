@@ -19,7 +19,7 @@ use crate::time::Time;
 const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct PeerView {
+pub struct PeerView {
     peers: BTreeMap<NodeId, Peer>,
     /// The content of the peers' advert slots, by action.
     adverts: BTreeMap<ActionHash, BTreeMap<NodeId, Advert>>,
@@ -84,6 +84,10 @@ impl PeerView {
         self.iter().filter(|(_, peer)| peer.live)
     }
 
+    pub(crate) fn heard(&self) -> Vec<NodeId> {
+        self.iter().filter(|(_, peer)| peer.is_heard).map(|(name, _)| name.clone()).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.peers.is_empty()
     }
@@ -133,11 +137,12 @@ impl PeerView {
         self.adverts.iter().filter_map(move |(hash, adverts)| Some((*hash, *adverts.get(name)?)))
     }
 
-    pub(crate) fn advert_count(&self) -> usize {
+    pub fn advert_count(&self) -> usize {
         self.adverts.values().map(BTreeMap::len).sum()
     }
 
-    pub(crate) fn page(&self, name: &NodeId, page: usize) -> &[ActionHash] {
+    /// A page of a peer's list as this node has it.
+    pub fn page(&self, name: &NodeId, page: usize) -> &[ActionHash] {
         self.get(name).and_then(|peer| peer.pages.get(&page)).map_or(&[], |hashes| hashes)
     }
 
@@ -301,5 +306,14 @@ impl PeerView {
         let has_slot = self.get(name).is_some_and(|peer| peer.slots.values().any(|own| *own == hash));
         let is_listed = self.listed.get(&hash).is_some_and(|listers| listers.contains(name));
         has_slot == self.advert(name, hash).is_some() && is_listed == self.page(name, hash.page()).contains(&hash)
+    }
+
+    /// The adverts that this node has of a peer; none unless it takes that epoch for live.
+    pub fn view_of(&self, name: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
+        self.is_heard(name, epoch).then(|| self.adverts_of(name))
+    }
+
+    pub fn live_count(&self) -> usize {
+        self.live().count()
     }
 }

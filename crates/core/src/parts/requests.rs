@@ -244,6 +244,13 @@ impl Requests {
         Some(request)
     }
 
+    /// Drops a request that was never sent.
+    pub(crate) fn remove_unsent(&mut self, number: u64, actions: &mut impl PerAction<Asked>) {
+        if let Some(request) = self.remove(number, actions) {
+            self.owner_may_forget(request.to(), number);
+        }
+    }
+
     /// Lets the owner drop its answer to a request, once neither a retry nor a recovery after a crash can need it.
     pub(crate) fn owner_may_forget(&mut self, to: &NodeId, number: u64) {
         if let Some(window) = self.windows.get_mut(to) {

@@ -40,7 +40,7 @@ impl Actions {
     pub(crate) fn lacks_labels(&self, wanted: &[String]) -> Option<String> {
         let has_all = |profile: &Profile| wanted.iter().all(|label| profile.has(label));
         let is_met = wanted.is_empty()
-            || self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(has_all)));
+            || self.context.driver().look(|core| core.hosts().profiles().any(|(_, p)| p.is_some_and(has_all)));
         (!is_met).then(|| {
             format!("no live node has {}: see `embermesh members`, or start one with --label", wanted.join(" and "))
         })
@@ -69,7 +69,9 @@ impl Actions {
     fn without_network(&self, entry: &Action) -> Option<String> {
         let (node, namespace) = (self.context.id(), &entry.namespace);
         let runs_docker = || {
-            self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(|p| !p.has("engine=process"))))
+            self.context
+                .driver()
+                .look(|core| core.hosts().profiles().any(|(_, p)| p.is_some_and(|p| !p.has("engine=process"))))
         };
         (entry.is_outbound() && !self.context.config().docker.lets_out(namespace) && runs_docker()).then(|| {
             format!("docker.outbound of {node} does not name {namespace}, so the function gets no network on Docker")
@@ -80,8 +82,9 @@ impl Actions {
         let spec = self.catalog().spec(entry);
         let misfits = self.context.driver().look(|core| {
             let why = core
+                .hosts()
                 .profiles()
-                .map(|(node, profile)| Some(format!("{node} {}", misfit(profile?, core.wishes(&spec))?)));
+                .map(|(node, profile)| Some(format!("{node} {}", misfit(profile?, core.hosts().wishes(&spec))?)));
             why.collect::<Option<Vec<_>>>()
         });
         let why = first_few(misfits?);

@@ -114,7 +114,7 @@ impl Adopter {
             Ok(spec) => spec,
             Err(why) => {
                 self.discard_in_engine(&found).await;
-                if !self.context.driver().look(|core| core.is_adopting(container)) {
+                if !self.context.driver().look(|core| core.inventory().is_adopting(container)) {
                     return self.containers.forget(container);
                 }
                 return self.not_adopted(container, &found, &EngineError::Refused(why));
@@ -128,7 +128,7 @@ impl Adopter {
                 adopted = stop_unless_it_has_data(self.containers.engine(), &id, &entry).await.and(adopted);
             }
         }
-        if !self.context.driver().look(|core| core.is_adopting(container)) {
+        if !self.context.driver().look(|core| core.inventory().is_adopting(container)) {
             // The core has given it up, perhaps before the engine knew it by that id. No other task would remove it.
             if let Some(services) = self.containers.engine().services() {
                 services.stop(&id, true).await;

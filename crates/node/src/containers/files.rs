@@ -163,7 +163,7 @@ impl FileMeter {
     ) -> u64 {
         let turn = turns.acquire().await;
         let began = Instant::now();
-        let was_paused = self.context.driver().look(|core| core.is_paused(number));
+        let was_paused = self.context.driver().look(|core| core.inventory().is_paused(number));
         let mut measurement = Box::pin(async {
             let footprint = files.footprint(&local.id).await?;
             self.search.search(number, &local).await;

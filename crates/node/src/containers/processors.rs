@@ -40,7 +40,7 @@ impl ProcessorMeter {
     }
 
     async fn read_processors(&self) -> Option<Reading> {
-        let numbers = self.context.driver().look(|core| core.measured_containers());
+        let numbers = self.context.driver().look(|core| core.inventory().measured_containers());
         let ids = Vec::from_iter(numbers.iter().map(|number| self.table.id_of(*number).to_string()));
         let engine = self.engine.clone();
         let times = self.context.lifecycle().blocking().run(move || engine.processor_times(&ids)).await.ok()??;

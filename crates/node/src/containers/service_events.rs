@@ -61,7 +61,7 @@ impl ReadinessChecks {
         let stalled_before = local.memory_use.stalled();
         let faults_before = local.memory_use.faults();
         let waited_for_pages = || {
-            let node_pages = || self.context.driver().look(|core| core.is_paging(self.context.id()));
+            let node_pages = || self.context.driver().look(|core| core.hosts().is_paging(self.context.id()));
             local.memory_use.faults() >= faults_before + PAGING_FAULTS
                 || (local.memory_use.swap_mb() > 0 && node_pages())
         };

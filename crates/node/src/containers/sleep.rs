@@ -73,7 +73,7 @@ impl Pager {
 
     pub(crate) async fn end_first_request(&self, container: u64) {
         // After the page-out, this would only make the pages that it has kept look unused.
-        let is_paged_out = || self.context.driver().look(|core| core.is_start_paged_out(container));
+        let is_paged_out = || self.context.driver().look(|core| core.memory().is_start_paged_out(container));
         if self.context.config().engine.swap_mb() > 0 && !is_paged_out() {
             let id = self.table.id_of(container);
             self.with_sleep(move |sleep| sleep.end_first_request(&id)).await;
@@ -86,8 +86,10 @@ impl Pager {
             return;
         }
         loop {
-            let (next, compresses) =
-                self.context.driver().look(|core| (core.next_page_out(), core.keeps_starts_compressed()));
+            let (next, compresses) = self
+                .context
+                .driver()
+                .look(|core| (core.pager().next(core.memory()), core.pager().keeps_starts_compressed(core.memory())));
             let began = Instant::now();
             if let Some((container, what)) = next {
                 let id = self.table.id_of(container);
@@ -124,7 +126,7 @@ impl Pager {
     }
 
     pub(crate) fn sleep_status(&self) -> Sleep {
-        let view = self.context.driver().look(|core| core.sleep_view());
+        let view = self.context.driver().look(|core| core.memory().sleep_view());
         let lack = self.swap_lack.lock().clone();
         let budget_mb = self.context.config().engine.swap_mb();
         let mut problems = Vec::new();

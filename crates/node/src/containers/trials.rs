@@ -100,9 +100,9 @@ impl Containers {
     pub(crate) fn trial_patience(&self, entry: &Arc<Action>) -> Duration {
         let timeout_us = entry.start_timeout_ms().saturating_mul(1_000);
         let old = self.switches_from(entry);
-        let exit_us = old.map_or(0, |old| self.context.driver().look(|core| core.exit_patience_us(&old)));
+        let exit_us = old.map_or(0, |old| self.context.driver().look(|core| core.cfg().exit_patience_us(&old)));
         Duration::from_micros(exit_us)
-            + Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
+            + Duration::from_micros(self.context.driver().look(|core| core.cfg().trial_patience_us(timeout_us)))
             + Duration::from_secs(entry.bundle_bytes() / LEAST_BYTES_PER_SECOND)
     }
 

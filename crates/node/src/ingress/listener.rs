@@ -59,7 +59,7 @@ impl Ingress {
     async fn serve_on(self: &Arc<Self>, listeners: &Listeners, connections: &mut JoinSet<()>) {
         self.context.lifecycle().drain_begun().await;
         let services_close = async {
-            while self.context.driver().look(|core| core.holds_restart_up()) {
+            while self.context.driver().look(|core| core.inventory().holds_restart_up()) {
                 sleep(LOOK_EVERY).await;
             }
         };

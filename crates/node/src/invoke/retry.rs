@@ -234,7 +234,7 @@ impl Invoker {
     }
 
     fn has_room(&self, activation: &Activation, most_pending: usize) -> bool {
-        let held = || self.context.driver().look(|core| core.journaled_of(&activation.call.namespace));
+        let held = || self.context.driver().look(|core| core.activations().journaled_of(&activation.call.namespace));
         Bound::beyond(most_pending as u64).admits(self.journal.pending() as u64 + 1, held)
     }
 

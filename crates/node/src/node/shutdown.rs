@@ -121,7 +121,7 @@ impl Parts {
 
     /// The ids of containers that are idle and will get no more runs.
     fn idle_containers(&self) -> Vec<String> {
-        let idle = self.context.driver().look(|core| core.handed_over());
+        let idle = self.context.driver().look(|core| core.inventory().handed_over());
         idle.into_iter().map(|number| self.context.identity().container_id(number).to_string()).collect()
     }
 }

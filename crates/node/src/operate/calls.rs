@@ -77,9 +77,9 @@ impl Operations {
     }
 
     pub(super) fn tail_here(&self, namespace: &str, id: ActivationId, skip: usize) -> LogTail {
-        let runs_at = self.context.driver().look(|core| match core.runs_of(namespace, id).next() {
+        let runs_at = self.context.driver().look(|core| match core.inventory().runs_of(namespace, id).next() {
             Some(_) => Some(core.id().clone()),
-            None => core.unfinished(id..=id, 1, |action| action.namespace() == namespace).pop()?.runs_at,
+            None => core.activations().unfinished(id..=id, 1, |action| action.namespace() == namespace).pop()?.runs_at,
         });
         let logs = runs_at.as_ref().map(|_| self.containers.logbook().peek(&id.to_string(), skip)).unwrap_or_default();
         LogTail { logs, ended: false, runs_at: runs_at.map(|node| node.to_string()) }

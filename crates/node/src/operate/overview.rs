@@ -91,7 +91,7 @@ impl Operations {
             load.swap_mb += container.swap_mb;
             load.used_mb += u64::from(container.memory_used_mb.unwrap_or(0));
         }
-        for (action, bottleneck) in self.context.driver().look(|core| core.bottlenecks()) {
+        for (action, bottleneck) in self.context.driver().look(|core| core.copies().bottlenecks()) {
             if let Some(load) = actions.get_mut(&(action.namespace().to_owned(), action.name().to_owned())) {
                 load.bottleneck = Some(bottleneck.name().to_owned());
             }
@@ -138,7 +138,7 @@ impl Operations {
                 queued: status.queued,
                 not_ready: status.not_ready,
                 ailments: Vec::new(),
-                saturated: self.context.driver().look(|core| core.is_saturated()),
+                saturated: self.context.driver().look(|core| core.memory().is_saturated()),
                 load,
             }],
             functions: functions(actions),
@@ -153,8 +153,10 @@ impl Operations {
     fn links(&self, scope: &Scope) -> impl Iterator<Item = Link> {
         let mut holders = BTreeMap::<_, u64>::new();
         self.context.driver().look(|core| {
-            for lease in
-                core.granted_leases().filter(|lease| scope.covers(lease.action.namespace(), lease.action.name()))
+            for lease in core
+                .inventory()
+                .granted_leases()
+                .filter(|lease| scope.covers(lease.action.namespace(), lease.action.name()))
             {
                 *holders.entry(lease.holder).or_default() += 1;
             }

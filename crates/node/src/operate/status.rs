@@ -66,7 +66,7 @@ impl Operations {
                 member.state == "live" && core.verdicts().is_sick(&NodeId::new(&member.node_id))
             };
             members.iter_mut().filter(is_sick).for_each(|member| member.state = "sick".to_owned());
-            for (node, profile) in core.profiles().filter_map(|(node, profile)| Some((node, profile?))) {
+            for (node, profile) in core.hosts().profiles().filter_map(|(node, profile)| Some((node, profile?))) {
                 let Ok(at) = members.binary_search_by(|member| member.node_id.as_str().cmp(node.as_str())) else {
                     continue;
                 };
@@ -115,7 +115,7 @@ impl Operations {
                 swap_mb: c.container.swap_mb,
                 files_mb: self.containers.get(c.id.number).and_then(|local| local.files_mb()),
                 why: core.why_it_stays(c.id.number),
-                awaits_successor: core.awaited_successor(c.id.number).is_some(),
+                awaits_successor: core.inventory().awaited_successor(c.id.number).is_some(),
                 runs: c.container.runs_started,
             };
             core.containers()
@@ -138,8 +138,8 @@ impl Operations {
             expires_in_ms: lease.expires_in_us / 1000,
         };
         self.context.driver().look_now(|core| mesh_api::Leases {
-            held: core.held_leases().map(view).collect(),
-            granted: core.granted_leases().map(view).collect(),
+            held: core.inventory().held_leases().map(view).collect(),
+            granted: core.inventory().granted_leases().map(view).collect(),
         })
     }
 
@@ -158,7 +158,7 @@ impl Operations {
             vetoes: veto_views(&i.vetoes),
         };
         mesh_api::Intents {
-            intents: self.context.driver().look_now(|core| core.intents()).into_iter().map(view).collect(),
+            intents: self.context.driver().look_now(|core| core.inventory().intents()).into_iter().map(view).collect(),
         }
     }
 
@@ -166,14 +166,14 @@ impl Operations {
         let (draining, peers_live, containers, memory_used_mb, queued, running) = self.context.driver().look(|core| {
             (
                 core.draining(),
-                core.live_peers(),
+                core.peers().live_count(),
                 core.containers().count(),
-                core.memory_used_mb(),
-                core.queued(),
-                core.running(),
+                core.memory().used_mb(),
+                core.activations().queued(),
+                core.inventory().running(),
             )
         });
-        let (cells, cells_mb) = self.context.driver().look(|core| core.cells());
+        let (cells, cells_mb) = self.context.driver().look(|core| core.memory().cells());
         let gossip = self.membership.gossip().map(|g| (g.counters().snapshot(), g.joining(), g.restarts()));
         let (stats, joining, gossip_restarts) = gossip.unwrap_or_default();
         let not_ready = self.not_ready();

@@ -67,7 +67,7 @@ impl Membership {
                     format!("let TCP and UDP port {} pass between this host and its peers, both ways", own.port());
                 ("cut-off", (format!("{node} is cut off from most of the mesh"), mend))
             }
-            Ailment::Starved if self.context.driver().look(|core| core.is_paging(node)) => {
+            Ailment::Starved if self.context.driver().look(|core| core.hosts().is_paging(node)) => {
                 let found = format!(
                     "{node} is short of memory, and gets less than {STARVED_PERCENT} % of a processor while it pages"
                 );

@@ -58,7 +58,7 @@ impl Membership {
     /// from the core and not from the output.
     pub(crate) fn publish_advert(&self, slot: usize) {
         let _in_order = self.slots().adverts.lock();
-        if let Some((hash, advert)) = self.context.driver().look(|core| core.advert_slots().get(slot).copied()) {
+        if let Some((hash, advert)) = self.context.driver().look(|core| core.adverts().slots().get(slot).copied()) {
             self.publish(&format!("a/{slot}"), &format!("{hash},{advert}"));
         }
     }
@@ -68,7 +68,7 @@ impl Membership {
         let _in_order = self.slots().adverts.lock();
         self.publish(
             &format!("l/{page}"),
-            &self.context.driver().look(|core| gossiped::page_text(core.list_page(page))),
+            &self.context.driver().look(|core| gossiped::page_text(core.adverts().page(page))),
         );
     }
 
@@ -83,11 +83,11 @@ impl Membership {
 
     /// Gossips all advert slots and pages: containers are adopted and prices recalled before gossip runs.
     pub(crate) fn publish_adverts(&self) {
-        for slot in 0..self.context.driver().look(|core| core.advert_slots().len()) {
+        for slot in 0..self.context.driver().look(|core| core.adverts().slots().len()) {
             self.publish_advert(slot);
         }
         for page in (0..gossiped::LIST_PAGES)
-            .filter(|page| self.context.driver().look(|core| core.list_page(*page).count() > 0))
+            .filter(|page| self.context.driver().look(|core| core.adverts().page(*page).count() > 0))
         {
             self.publish_page(page);
         }
@@ -100,7 +100,10 @@ impl Membership {
 
     /// Gossips the drain state, the room, the health and the failed starts. Gossip ignores unchanged values.
     pub(crate) fn publish_facts(&self) {
-        self.publish("f", &self.context.driver().look(|core| gossiped::facts_text(core.draining(), core.room())));
+        self.publish(
+            "f",
+            &self.context.driver().look(|core| gossiped::facts_text(core.draining(), core.memory().room())),
+        );
         if let Ok(text) = self.context.driver().look(|core| serde_json::to_string(&core.verdicts().health)) {
             self.publish("h", &text);
         }

@@ -40,7 +40,7 @@ pub(crate) struct Membership {
 
 impl Membership {
     pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>) -> Self {
-        let period = Duration::from_micros(context.driver().look(|core| core.probe_period_us()));
+        let period = Duration::from_micros(context.driver().look(|core| core.cfg().probe_period_us()));
         let links = Links::new(context.config().listen.advertised(), period);
         let earlier_peers = saved_peers(context.identity().data_dir());
         let recalled = roster::saved(context.identity().data_dir());
@@ -109,7 +109,8 @@ impl Membership {
 
     /// Whether a node that has just started knows a live peer, or has waited long enough for one.
     pub(crate) fn mesh_wait_is_over(&self) -> bool {
-        self.context.driver().look(|core| core.live_peers()) > 0 || self.context.lifecycle().uptime() >= self.patience()
+        self.context.driver().look(|core| core.peers().live_count()) > 0
+            || self.context.lifecycle().uptime() >= self.patience()
     }
 
     /// Waits for a first live peer, until `patience` has passed since startup.

@@ -271,7 +271,7 @@ impl Volumes {
     /// Asks for a container as a request would. A request may be refused while the start goes on.
     async fn await_start(&self, volume: &StoredVolume) -> Result<(), Error> {
         let spec = self.spec_of(volume)?;
-        let patience = self.context.driver().look(|core| core.trial_patience_us(spec.start_timeout_us));
+        let patience = self.context.driver().look(|core| core.cfg().trial_patience_us(spec.start_timeout_us));
         let started = async {
             loop {
                 try_for_slot(self.context.clone(), spec.clone()).await.ok();

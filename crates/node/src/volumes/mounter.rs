@@ -252,7 +252,7 @@ impl Mounter {
 
     /// `None` while a program may write. Between two calls with the same result, the files have not changed.
     pub(crate) fn volume_rest(&self, id: &str) -> Option<Rest> {
-        let is_paused = |container| self.context.driver().look(|core| core.is_paused(container));
+        let is_paused = |container| self.context.driver().look(|core| core.inventory().is_paused(container));
         self.volume_user(id).is_none_or(is_paused).then(|| self.mounts.with(id, |it| it.rest))
     }
 

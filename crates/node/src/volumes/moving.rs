@@ -133,12 +133,12 @@ impl Volumes {
     pub(super) async fn hold(&self, volume: &StoredVolume) -> Result<Hold<'_>, Error> {
         let spec = self.spec_of(volume)?;
         let driver = self.context.driver();
-        let patience = Duration::from_micros(driver.look(|core| core.exit_patience_us(&spec)));
+        let patience = Duration::from_micros(driver.look(|core| core.cfg().exit_patience_us(&spec)));
         let mut hold = Hold { context: &self.context, service: spec.action.clone(), fence: None };
         let begun = timeout(patience, async {
             loop {
                 self.context.step(Input::HoldBegan { spec: spec.clone() });
-                if driver.look(|core| core.holds(&spec.action)) {
+                if driver.look(|core| core.inventory().holds(&spec.action)) {
                     break;
                 }
                 sleep(RETRY_AFTER).await;

@@ -34,7 +34,7 @@ impl Volumes {
         let (volume, _job) = self.begin_job(&key).await?;
         let undone = CancellationToken::new();
         let until_visited = async {
-            while self.context.driver().look(|core| core.offers_volume(service)) {
+            while self.context.driver().look(|core| core.memory().offers_volume(service)) {
                 sleep(LOOK_EVERY).await;
             }
             undone.cancel();

@@ -187,7 +187,7 @@ impl World {
             }
             Op::OperatorVeto { node } => {
                 let node = node % nodes;
-                let intents = self.hosts[node].node.as_ref().map_or_else(Vec::new, Node::intents);
+                let intents = self.hosts[node].node.as_ref().map_or_else(Vec::new, |node| node.inventory().intents());
                 if let Some(intent) = intents.first() {
                     let container = intent.notice.container.clone();
                     let round = intent.notice.round;
@@ -197,15 +197,19 @@ impl World {
             Op::StrayVeto { from, node, nth, how } => self.stray_veto(from % nodes, node % nodes, nth, how),
             Op::Release { node, nth } => {
                 let node = node % nodes;
-                let held: Vec<_> =
-                    self.hosts[node].node.iter().flat_map(Node::held_leases).map(|l| (l.owner, l.fence)).collect();
+                let held: Vec<_> = self.hosts[node]
+                    .node
+                    .iter()
+                    .flat_map(|node| node.inventory().held_leases())
+                    .map(|l| (l.owner, l.fence))
+                    .collect();
                 if let Some((owner, fence)) = held.get(nth % held.len().max(1)).cloned() {
                     self.deliver(node, Input::ReleaseRequested { owner, fence });
                 }
             }
             Op::StrayRelease { from, node } => {
                 let (from, node) = (from % nodes, node % nodes);
-                let lease = self.hosts[node].node.as_ref().and_then(|n| n.granted_leases().next());
+                let lease = self.hosts[node].node.as_ref().and_then(|n| n.inventory().granted_leases().next());
                 if let Some(lease) = lease {
                     let (holder, holder_epoch) = (self.hosts[from].id.clone(), Epoch(self.hosts[from].epoch.0 + 1));
                     let (container, fence) = (lease.container, lease.fence);
@@ -237,7 +241,8 @@ impl World {
         if let Err(violation) = self.judge.at_rest(&self.glance(None)) {
             self.violated(violation);
         }
-        let left = self.hosts.iter().filter_map(|host| host.node.as_ref()?.known_actions().next().cloned()).next();
+        let left =
+            self.hosts.iter().filter_map(|host| host.node.as_ref()?.inventory().known_actions().next().cloned()).next();
         if let Some(action) = left {
             self.violate("an action is never forgotten", action.to_string());
         }
@@ -511,7 +516,7 @@ impl World {
             spec: Some(spec.clone()),
         };
         self.deliver(host, reserve);
-        let mut granted = self.hosts[host].node.iter().flat_map(Node::granted_leases);
+        let mut granted = self.hosts[host].node.iter().flat_map(|node| node.inventory().granted_leases());
         let Some(lease) = granted.find(|l| l.holder == holder && l.action == spec.action) else { return };
         drop(granted);
         let fence = Fence { counter: lease.fence.counter + 1_000, ..lease.fence };

@@ -231,7 +231,7 @@ impl State {
 
     pub(super) fn crash(&mut self, host: usize) {
         let Some((node, Driver { parked, runs, .. })) = self.hosts[host].crash() else { return };
-        if node.granted_leases().next().is_some() {
+        if node.inventory().granted_leases().next().is_some() {
             self.reached(Goal::RestartWithLease);
         }
         let waiting = runs.into_values().filter(|run| run.waits).map(|run| run.request);

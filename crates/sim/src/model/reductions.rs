@@ -83,18 +83,18 @@ impl State {
             Message::OneWay(_) => false,
         };
         self.invokes[host] == 0
-            && here.node.as_ref().is_some_and(|node| !node.has_own_requests())
+            && here.node.as_ref().is_some_and(|node| !node.activations().has_own_requests())
             && !self.in_flight.iter().any(calls)
             && self.hosts.iter().all(|owner| {
                 owner.driver.parked.iter().all(|request| request.holder != here.id)
                     && owner.driver.runs.values().all(|run| run.request.holder != here.id || run.ended.is_some())
-                    && owner.node.as_ref().is_none_or(|node| !node.keeps_waiting(&here.id))
+                    && owner.node.as_ref().is_none_or(|node| !node.activations().keeps_waiting(&here.id))
             })
     }
 
     fn is_silent(&self, host: usize) -> bool {
         let here = &self.hosts[host];
-        !here.always_vetoes && here.node.as_ref().is_some_and(|node| node.held_leases().next().is_none())
+        !here.always_vetoes && here.node.as_ref().is_some_and(|node| node.inventory().held_leases().next().is_none())
     }
 
     fn forget_asker(&mut self, host: usize) {

@@ -264,7 +264,7 @@ impl State {
     fn note_record(&mut self, what: &Fact) {
         let reached = match what {
             Fact::Granted { request, .. } => {
-                let mut granted = self.hosts[0].node.iter().flat_map(Node::granted_leases);
+                let mut granted = self.hosts[0].node.iter().flat_map(|node| node.inventory().granted_leases());
                 let two = granted.any(|lease| lease.holder != request.holder);
                 drop(granted);
                 if two {
@@ -306,7 +306,7 @@ impl State {
     fn races_expiry(&self, host: usize, input: &Input) -> bool {
         let Input::RunReceived(Run { fence, .. }) = input else { return false };
         let config = &self.hosts[host].config;
-        let mut granted = self.hosts[host].node.iter().flat_map(Node::granted_leases);
+        let mut granted = self.hosts[host].node.iter().flat_map(|node| node.inventory().granted_leases());
         granted.any(|l| l.fence == *fence && l.expires_in_us <= config.margin_us + config.grace_us)
     }
 

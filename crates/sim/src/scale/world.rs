@@ -393,9 +393,9 @@ impl<'a> World<'a> {
 
     fn step(&mut self, host: usize, input: Input) {
         let mut outputs = Vec::new();
-        let before_mb = self.hosts[host].node.memory_used_mb();
+        let before_mb = self.hosts[host].node.memory().used_mb();
         self.hosts[host].node.handle(Time(self.now), input, &mut outputs);
-        let used_mb = self.hosts[host].node.memory_used_mb();
+        let used_mb = self.hosts[host].node.memory().used_mb();
         if used_mb != before_mb {
             self.count_memory();
             self.memory_mb = self.memory_mb + used_mb - before_mb;
@@ -518,7 +518,7 @@ impl<'a> World<'a> {
                 self.publish(host, Key::prices(page), text, input);
             }
             Effect::List { page } => {
-                let hashes: Arc<[_]> = self.hosts[host].node.list_page(page).collect();
+                let hashes: Arc<[_]> = self.hosts[host].node.adverts().page(page).collect();
                 let text = gossiped::page_text(hashes.iter().copied());
                 let input = Input::ListReceived { peer: name(host), epoch, page, hashes };
                 self.publish(host, Key::list(page), text, Some(input));
@@ -605,7 +605,7 @@ impl<'a> World<'a> {
 
     fn publish_facts(&mut self, host: usize) {
         let here = &mut self.hosts[host];
-        let (room, draining) = (here.node.room(), here.node.draining());
+        let (room, draining) = (here.node.memory().room(), here.node.draining());
         let text = gossiped::facts_text(draining, room);
         if here.facts != text {
             here.facts.clone_from(&text);

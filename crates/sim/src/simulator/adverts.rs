@@ -15,7 +15,7 @@ pub(super) struct Adverts(BTreeMap<String, (u32, Result<(), String>)>);
 
 impl Adverts {
     pub(super) fn look(&mut self, cores: &[(Node, Time)]) {
-        for (peer, _) in cores.iter().filter(|(peer, _)| peer.published().next().is_some()) {
+        for (peer, _) in cores.iter().filter(|(peer, _)| peer.adverts().published().next().is_some()) {
             let (looks, heard) = self.0.entry(peer.id().to_string()).or_insert((0, Err(String::new())));
             *looks += 1;
             if heard.is_err() {

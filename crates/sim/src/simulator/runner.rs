@@ -421,7 +421,7 @@ impl Runner {
                 return Err(format!("O1_no_orphan: {} still has {container}", name_of(node)));
             }
             // With all containers gone nobody advertises any.
-            let believed = self.world.node(node).map_or(0, |node| node.look(|core, _| core.gossiped_adverts()));
+            let believed = self.world.node(node).map_or(0, |node| node.look(|core, _| core.peers().advert_count()));
             if believed > 0 {
                 return Err(format!("G3_views_converge: {} still goes by {believed} adverts", name_of(node)));
             }

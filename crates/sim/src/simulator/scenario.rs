@@ -184,10 +184,11 @@ fn work_at(world: &World, node: usize) -> Option<Work> {
     let owed = world.host(node).store().owed() as u64;
     let node = world.node(node)?;
     node.look(|core, _| {
-        let waiting = core.queued() as u64;
+        let waiting = core.activations().queued() as u64;
         // A run that has timed out keeps its slot until its container has gone.
-        let running = core.running().max(core.containers().map(|view| view.container.runs().len()).sum()) as u64;
-        let leases = core.granted_leases().chain(core.held_leases()).count() as u64;
+        let running =
+            core.inventory().running().max(core.containers().map(|view| view.container.runs().len()).sum()) as u64;
+        let leases = core.inventory().granted_leases().chain(core.inventory().held_leases()).count() as u64;
         let says = vec![format!("{} calls, {leases} leases and {owed} open 202s at {}", waiting + running, core.id())];
         let takes_slots = running + leases > 0;
         (waiting + owed > 0 || takes_slots).then_some(Work { waiting, running, owed, takes_slots, says })

@@ -325,7 +325,7 @@ impl World {
     pub fn free_at(&self, node: usize, other: usize) -> usize {
         let of = |node| self.node(node).map(|node| node.look(|core, _| core.clone()));
         let (Some(core), Some(other)) = (of(node), of(other)) else { return 0 };
-        let view = core.view_of(other.id(), other.epoch()).into_iter().flatten();
+        let view = core.peers().view_of(other.id(), other.epoch()).into_iter().flatten();
         view.filter(|(_, advert)| advert.free_bucket > 0).count()
     }
 

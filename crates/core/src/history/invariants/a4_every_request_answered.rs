@@ -57,8 +57,12 @@ fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
     }
     for (node, _) in &glance.nodes {
         let known = ledger.activations.keys().find(|id| node.knows_activation(**id));
-        if node.queued() > 0 || known.is_some() {
-            return Err(format!("{:?} still has {} queued activations and tracks {known:?}", node.id(), node.queued()));
+        if node.activations().queued() > 0 || known.is_some() {
+            return Err(format!(
+                "{:?} still has {} queued activations and tracks {known:?}",
+                node.id(),
+                node.activations().queued()
+            ));
         }
     }
     Ok(())

@@ -29,10 +29,11 @@ fn at_rest(_: &Ledger, glance: &Glance<'_>) -> Checked {
 
 /// Whether a node takes that peer to have what it has published, no more and no less.
 pub fn believes(node: &Node, peer: &Node) -> Result<(), String> {
-    let Some(view) = node.view_of(peer.id(), peer.epoch()) else {
+    let Some(view) = node.peers().view_of(peer.id(), peer.epoch()) else {
         return Err(format!("{} does not consider {} live", node.id(), peer.id()));
     };
-    let (believed, published) = (view.collect::<BTreeMap<_, _>>(), peer.published().collect::<BTreeMap<_, _>>());
+    let (believed, published) =
+        (view.collect::<BTreeMap<_, _>>(), peer.adverts().published().collect::<BTreeMap<_, _>>());
     // Free slots are counted on as they are asked for; that a container is there is gossip's word.
     let there =
         |advert: Option<&Advert>| advert.map(|a| (a.warm > 0, a.paused > 0, a.starting > 0)).unwrap_or_default();
@@ -46,7 +47,9 @@ pub fn believes(node: &Node, peer: &Node) -> Result<(), String> {
             ));
         }
     }
-    match (0..LIST_PAGES).find(|page| !peer.list_page(*page).eq(node.page_of(peer.id(), *page).iter().copied())) {
+    match (0..LIST_PAGES)
+        .find(|page| !peer.adverts().page(*page).eq(node.peers().page(peer.id(), *page).iter().copied()))
+    {
         Some(page) => Err(format!("{} has a stale page {page} of {}'s list", node.id(), peer.id())),
         None => Ok(()),
     }

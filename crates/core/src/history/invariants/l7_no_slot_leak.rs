@@ -46,11 +46,11 @@ fn at_rest(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
         }
     }
     for (node, _) in &glance.nodes {
-        if let Some(lease) = node.granted_leases().chain(node.held_leases()).next() {
+        if let Some(lease) = node.inventory().granted_leases().chain(node.inventory().held_leases()).next() {
             return Err(format!("{:?} still has {lease:?}", node.id()));
         }
-        if node.running() > 0 {
-            return Err(format!("{:?} still counts {} runs", node.id(), node.running()));
+        if node.inventory().running() > 0 {
+            return Err(format!("{:?} still counts {} runs", node.id(), node.inventory().running()));
         }
     }
     Ok(())

@@ -5,8 +5,10 @@ use super::choice::{Choice, Ways, choose};
 use crate::ids::ActionId;
 use crate::node::calls::causes::{hopeless, no_capacity};
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
+use crate::node::leases::waiting::line_needs_start;
 use crate::node::placement::ahead::better_host;
 use crate::node::placement::home::HomeStep;
+use crate::node::timers::Timers;
 use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
 use crate::output::Refusal;
@@ -29,7 +31,8 @@ impl Node {
         self.serve_visitors(name, firsts.min().copied().unwrap_or(u64::MAX));
         self.give_line_its_turn(name);
         self.serve_queue(name);
-        self.serve_waiting(name);
+        // Peers get free slots in order of arrival, once no own activation waits.
+        while self.actions.get(name).is_some_and(|action| action.queue.is_empty()) && self.serve_first_in_line(name) {}
         self.serve_visitors(name, u64::MAX);
         self.acquire_for_visitors(name);
         // The line may wait for a first start that the home has only just allowed.
@@ -43,7 +46,9 @@ impl Node {
         self.shorten_line(name);
         self.acquire(name);
         self.resume_for_waiting(name);
-        self.start_for_waiting(name);
+        if self.actions.get(name).is_some_and(|it| !it.waiting.is_empty() && line_needs_start(it, self.queues())) {
+            self.claim(name);
+        }
         if lacks_warmth {
             self.keep_warm(name);
         }
@@ -84,7 +89,8 @@ impl Node {
         let demand_us = self.queues().demand_us(action, &supply, ahead);
         let spreads = may_add && spreads_starts(action, lacking, demand_us, self.copies());
         let host = if spreads { better_host(action, demand_us, self.starts()) } else { None };
-        let lease = self.best_candidate(name, &supply);
+        let draw = self.env.random.below(usize::MAX);
+        let lease = self.candidates().best(action, &supply, self.queues(), draw);
         let ways = Ways {
             wait_us: supply.wait_us(queued),
             demand_us,
@@ -106,13 +112,14 @@ impl Node {
     fn refuse_unstartable(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         if self.cfg().alone && self.peers.is_empty() && self.actions.is_too_large(name, self.cfg()) {
-            return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
+            let needs_mb = action.spec.memory_mb;
+            return self.queueing().refuse_queue(name, Refusal::TooLarge { needs_mb }, false);
         }
         if action.spec.is_service() && self.drains(name) && !self.drain.forwards(action, self.copies()) {
             return self.refuse_unpromised(name);
         }
         if let Some(refusal) = hopeless(action, self.copies()) {
-            return self.refuse_queue(name, refusal, false);
+            return self.queueing().refuse_queue(name, refusal, false);
         }
         let at_peers =
             || action.asked.is_reserving() || !action.held.is_empty() || self.copies().owners(action).count() > 0;
@@ -131,21 +138,15 @@ impl Node {
                 (false, false) => 0,
             };
             if self.now.since(activation.waits_since) >= patience_us {
-                self.refuse(id, if may_ask { no_capacity(name, self.starts()) } else { Refusal::StartFailed });
+                let refusal = if may_ask { no_capacity(name, self.starts()) } else { Refusal::StartFailed };
+                self.queueing().refuse(id, refusal);
             }
         }
     }
 
     /// Looks at the backlog again after a while: estimates age, and a slow run makes a start worth it.
     pub(in crate::node) fn arm_decide(&mut self, name: &ActionId) {
-        self.arm_decide_at(name, self.now + self.cfg().decide_interval_us);
-    }
-
-    pub(in crate::node) fn arm_decide_at(&mut self, name: &ActionId, at: Time) {
-        let Some(action) = self.actions.get_mut(name) else { return };
-        if !std::mem::replace(&mut action.decide_armed, true) {
-            self.timers.arm(at, Timer::Decide(name.clone()));
-        }
+        self.actions.change(name, |it| it.arm_decide(self.now + self.env.cfg.decide_interval_us, &mut self.timers));
     }
 
     pub(in crate::node) fn decide_due(&mut self, name: &ActionId) {
@@ -163,6 +164,14 @@ impl Node {
         }
         self.report_demand(name);
         self.touch(name);
+    }
+}
+
+impl Action {
+    pub(in crate::node) fn arm_decide(&mut self, at: Time, timers: &mut Timers) {
+        if !std::mem::replace(&mut self.decide_armed, true) {
+            timers.arm(at, Timer::Decide(self.spec.action.clone()));
+        }
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use crate::cause::{ColdCause, Lack};
 use crate::container::Lifecycle;
 use crate::ids::ActionId;
+use crate::node::Action;
 use crate::node::views::{Copies, Starts};
-use crate::node::{Action, Node};
-use crate::output::{IntentNotice, Refusal};
+use crate::output::Refusal;
 use crate::parts::backlog::Backlog;
 use crate::parts::evictions::Evictions;
 use crate::parts::peer_view::Peer;
@@ -16,14 +16,6 @@ use crate::time::{Micros, SECOND};
 
 /// Calls wait so long for a starved peer that has fallen silent, if no other may run them.
 const STARVED_SILENCE_US: Micros = 30 * SECOND;
-
-impl Node {
-    /// Remembers whether the last removal of one of the action's containers was for memory.
-    pub(in crate::node) fn note_removal(&mut self, notice: &IntentNotice) {
-        let for_action = if notice.container.owner == self.id { self.claims.room_for() } else { None };
-        self.env.evictions.note(notice, for_action, self.now);
-    }
-}
 
 /// Why no wait would get a call of the action a slot.
 pub(in crate::node) fn hopeless(action: &Action, copies: Copies<'_>) -> Option<Refusal> {

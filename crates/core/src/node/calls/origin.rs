@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use crate::cause::QueueLimit;
-use crate::history::{End, Fact};
-use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
+use crate::history::Fact;
+use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
+use crate::node::Node;
 use crate::node::calls::causes::{hopeless, no_capacity};
 use crate::node::services::overflow::overflow;
-use crate::node::views::LONGEST_FETCH_US;
-use crate::node::{Node, Timer};
+use crate::node::views::{Copies, LONGEST_FETCH_US};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
 use crate::parts::backlog::{Activation, Search};
-use crate::time::{MS, Micros, SECOND, Time};
+use crate::time::{MS, Micros, SECOND};
 use crate::usage::Used;
 
 /// A caller who finds the queue full is told to wait for at least this long.
@@ -30,12 +30,12 @@ impl Node {
         container: Option<ContainerId>,
     ) {
         if journaled && self.backlog.is_aborted(id) {
-            return self.turn_away(id, Refusal::Aborted, attempt);
+            return self.queueing().turn_away(id, Refusal::Aborted, attempt);
         }
         let is_unowed = self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies());
         if is_unowed && !spec.is_service() {
             let refusal = self.drain.refusal(id, &self.backlog);
-            return self.turn_away(id, refusal, attempt);
+            return self.queueing().turn_away(id, refusal, attempt);
         }
         let name = spec.action.clone();
         self.learn_spec(spec);
@@ -43,11 +43,11 @@ impl Node {
         let Some(action) = self.actions.get(&name) else { return };
         if action.deleted {
             // The activation was accepted before its action was deleted, and is being resubmitted.
-            return self.turn_away(id, Refusal::Deleted, attempt);
+            return self.queueing().turn_away(id, Refusal::Deleted, attempt);
         }
         if is_unowed && !self.drain.forwards(action, self.copies()) && !self.drain.serves_on(&name, &self.actions) {
             self.touch(&name);
-            return self.turn_away(id, Refusal::Draining, attempt);
+            return self.queueing().turn_away(id, Refusal::Draining, attempt);
         }
         let queued = action.queue.len();
         let more_bytes = if self.backlog.is_kept(id) { 0 } else { body_bytes };
@@ -58,7 +58,7 @@ impl Node {
             if queued == 0 {
                 self.touch(&name);
             }
-            return self.turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
+            return self.queueing().turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
         }
         // A blocking call is refused from its queue, which spares warm calls this look.
         if journaled
@@ -66,7 +66,7 @@ impl Node {
             && !self.backlog.is_kept(id)
         {
             self.touch(&name);
-            return self.turn_away(id, refusal, attempt);
+            return self.queueing().turn_away(id, refusal, attempt);
         }
         let is_service = action.spec.is_service();
         let mut activation =
@@ -82,14 +82,14 @@ impl Node {
         // A warm call needs neither a place in the queue nor a timer.
         if let Some(wanted) = &container {
             if !self.bind_visitor(id, &name, wanted) {
-                self.enqueue(id);
+                self.queueing().enqueue(id);
             }
         } else if queued == 0
             && let Some(slot) = self.idle_slot(&name)
         {
             self.bind(id, slot);
         } else {
-            self.enqueue(id);
+            self.queueing().enqueue(id);
             self.serve_queue(&name);
         }
         self.touch(&name);
@@ -110,37 +110,9 @@ impl Node {
             self.sequences.admit(&action, body_bytes, &self.env.cfg).ok_or(full)
         };
         if answer.is_ok() {
-            self.handle_body_kept(id, action, body_bytes);
+            self.queueing().keep_body(id, action, body_bytes);
         }
         self.emit(Output::SequenceAnswer(answer));
-    }
-
-    /// Refuses an activation without queueing it.
-    fn turn_away(&mut self, id: ActivationId, refusal: Refusal, attempt: u32) {
-        let maybe_ran = attempt > 0;
-        match refusal {
-            // These refusals are permanent, so a retry can't help.
-            Refusal::Deleted | Refusal::GivenUp | Refusal::Aborted if maybe_ran => {
-                self.emit(Output::Indeterminate { activation: id })
-            }
-            refusal => self.emit_refusal(id, refusal, maybe_ran, Vec::new()),
-        }
-    }
-
-    fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool, failed_starters: Vec<NodeId>) {
-        if refusal == Refusal::GivenUp {
-            self.drain.count_given_up();
-        }
-        self.emit(Output::Refuse { activation: id, refusal, maybe_ran, failed_starters });
-    }
-
-    pub(in crate::node) fn handle_body_kept(&mut self, id: ActivationId, action: ActionId, bytes: u64) {
-        if let Some(complete) = self.backlog.keep_body(id, action, bytes) {
-            self.touch(&complete);
-        }
-        if self.backlog.get(id).is_some_and(Activation::is_queued) {
-            self.arm_give_up(id);
-        }
     }
 
     pub(in crate::node) fn drop_body(&mut self, id: ActivationId) {
@@ -154,41 +126,15 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn handle_cancel(&mut self, id: ActivationId) {
-        let Some(activation) = self.backlog.cancel(id) else { return };
-        if activation.is_queued() && activation.maybe_ran {
-            self.refuse(id, Refusal::Cancelled);
-        } else if activation.is_queued() {
-            self.dequeue(id);
-            self.backlog.remove(id);
-            self.record(|_| Fact::Ended { activation: id, end: End::Dropped });
-        }
-    }
-
     /// Refuses the chosen activations that wait. One that is on its way is refused if it comes back.
     pub(in crate::node) fn handle_abort(&mut self, namespace: &str, calls: &Calls) {
         let (waiting, awaited) = self.backlog.abort(namespace, calls);
-        waiting.iter().for_each(|id| self.refuse(*id, Refusal::Aborted));
+        waiting.iter().for_each(|id| self.queueing().refuse(*id, Refusal::Aborted));
         let runs = match calls {
-            Calls::One(id) => self.runs_of(namespace, *id).collect(),
+            Calls::One(id) => self.inventory().runs_of(namespace, *id).collect(),
             Calls::Backlog(_) => Vec::new(),
         };
         self.emit(Output::Aborted { waiting: waiting.len() as u64, awaited, runs });
-    }
-
-    /// Ends an own activation that got a response, successful or not. Returns its action.
-    pub(in crate::node) fn answered(&mut self, id: ActivationId) -> Option<ActionId> {
-        let ended = self.backlog.remove(id)?;
-        self.record(|_| Fact::Ended { activation: id, end: End::Answered });
-        Some(ended.action)
-    }
-
-    /// Ends an activation that was withdrawn before dispatch.
-    pub(in crate::node) fn withdrawn(&mut self, id: ActivationId) {
-        if let Some(name) = self.backlog.withdraw(id) {
-            self.record(|_| Fact::Ended { activation: id, end: End::Withdrawn });
-            self.touch(&name);
-        }
     }
 
     /// Binds queued activations to idle slots, and then to closed ones.
@@ -206,9 +152,8 @@ impl Node {
     }
 
     pub(in crate::node) fn bind_local(&mut self, id: ActivationId, number: u64) {
-        self.dequeue(id);
+        self.queueing().dequeue(id);
         let run = self.pool.next_run();
-        let now = self.now;
         self.note_use(number);
         self.free_open_slots(number, 1);
         let Some(container) = self.pool.get_mut(number) else { return };
@@ -216,7 +161,7 @@ impl Node {
         let fresh = container.fresh.take();
         let served = fresh.unwrap_or(Served::Local);
         let cold = if served == Served::Cold { container.start.cause.clone() } else { None };
-        container.start_own(run, id, fresh, now);
+        container.start_own(run, id, fresh, self.now);
         let attempt = self.backlog.get(id).map_or(0, |a| a.attempt);
         let action = container.action.clone();
         let revision = container.revision.clone();
@@ -303,8 +248,10 @@ impl Node {
         let id = own?;
         match end {
             RunEnd::NeverStarted => self.requeue_never_started(id),
-            RunEnd::Withdrawn => self.withdrawn(id),
-            RunEnd::Answered | RunEnd::Spoiled | RunEnd::TimedOut | RunEnd::Lost => return self.answered(id),
+            RunEnd::Withdrawn => self.queueing().withdrawn(id),
+            RunEnd::Answered | RunEnd::Spoiled | RunEnd::TimedOut | RunEnd::Lost => {
+                return self.queueing().answered(id);
+            }
         }
         None
     }
@@ -314,7 +261,7 @@ impl Node {
         if self.backlog.note_never_started(id) {
             self.came_back(id);
         } else {
-            self.refuse(id, Refusal::StartFailed);
+            self.queueing().refuse(id, Refusal::StartFailed);
         }
     }
 
@@ -331,60 +278,24 @@ impl Node {
     pub(in crate::node) fn requeue(&mut self, id: ActivationId) {
         let Some(activation) = self.backlog.get(id) else { return };
         if let Some(refusal) = activation.cancelled {
-            self.refuse(id, refusal);
+            self.queueing().refuse(id, refusal);
         } else if self.now.since(activation.waits_since) >= self.backlog.patience_us(id, self.cfg()) {
             self.refuse_for_lack(id);
         } else if self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies()) {
             let refusal = self.drain.refusal(id, &self.backlog);
-            self.refuse(id, refusal);
+            self.queueing().refuse(id, refusal);
         } else if self.actions.get(&activation.action).is_some_and(|a| a.deleted) {
-            self.refuse(id, Refusal::Deleted);
+            self.queueing().refuse(id, Refusal::Deleted);
         } else {
-            self.enqueue(id);
+            self.queueing().enqueue(id);
         }
-    }
-
-    /// Ends an activation that has not run or whose outcome is unknown. Its task is always notified, because the task
-    /// waits even after the caller has left.
-    pub(in crate::node) fn refuse(&mut self, id: ActivationId, refusal: Refusal) {
-        self.dequeue(id);
-        let Some(activation) = self.backlog.remove(id) else { return };
-        if refusal == Refusal::StartFailed {
-            self.note_failed_start(&activation.action);
-        }
-        if activation.maybe_ran {
-            self.emit(Output::Indeterminate { activation: id });
-        } else {
-            self.emit_refusal(id, refusal, false, activation.search.failed_starters.into_iter().collect());
-        }
-        self.touch(&activation.action);
     }
 
     /// Refuses an activation that has waited in vain.
     pub(in crate::node) fn refuse_for_lack(&mut self, id: ActivationId) {
         if let Some(activation) = self.backlog.get(id) {
-            self.refuse(id, no_capacity(&activation.action, self.starts()));
-        }
-    }
-
-    /// Refuses the action's queued activations. Journaled ones are included only if `promised_too`.
-    pub(in crate::node) fn refuse_queue(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
-        let Some(action) = self.actions.get(name) else { return };
-        for id in action.queue.values().copied().collect::<Vec<_>>() {
-            if promised_too || !self.backlog.is_kept(id) {
-                self.refuse(id, refusal);
-            }
-        }
-    }
-
-    /// Refuses the activations that have waited since `since` or longer, except journaled ones.
-    pub(in crate::node) fn refuse_waiting_since(&mut self, name: &ActionId, since: Time) {
-        let Some(action) = self.actions.get(name) else { return };
-        for id in action.queue.values().copied().collect::<Vec<_>>() {
-            let late = self.backlog.get(id).is_some_and(|a| a.waits_since <= since);
-            if late && !self.backlog.is_kept(id) {
-                self.refuse_for_lack(id);
-            }
+            let refusal = no_capacity(&activation.action, self.starts());
+            self.queueing().refuse(id, refusal);
         }
     }
 
@@ -392,50 +303,28 @@ impl Node {
         let patience_us = self.backlog.patience_us(id, self.cfg());
         let Some(activation) = self.backlog.get(id).filter(|a| a.is_queued()) else { return };
         let name = activation.action.clone();
-        if self.now.since(activation.waits_since) >= patience_us && !self.outwaits_start(id, &name) {
-            return self.refuse_for_lack(id);
+        if self.now.since(activation.waits_since) >= patience_us {
+            match start_extension_us(&name, self.copies()) {
+                Some((for_us, most_us)) if self.backlog.extend_patience(id, for_us, most_us) => {
+                    self.record(|_| Fact::AwaitsStart { activation: id, for_us })
+                }
+                _ => return self.refuse_for_lack(id),
+            }
         }
         // Peers that refused it may have what it needs by now.
         self.backlog.search_mut(id).into_iter().for_each(Search::forget_denials);
-        self.arm_give_up(id);
+        self.queueing().arm_give_up(id);
         self.touch(&name);
     }
+}
 
-    /// Lets an activation wait for one more start timeout if its code is loading, here or at a peer. A bundle may take many.
-    fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let is_large = !action.spec.constraints.bundles.is_empty();
-        let loads = action.switch.is_some()
-            || action.staying(&self.pool).any(|(_, container)| container.is_starting())
-            || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
-        let for_us = action.spec.start_timeout_us;
-        let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
-        let waits = loads
-            && (is_large || action.spec.constraints.is_single() || self.costs().is_slow(action))
-            && self.backlog.extend_patience(id, for_us, most_us);
-        if waits {
-            self.record(|_| Fact::AwaitsStart { activation: id, for_us });
-        }
-        waits
-    }
-
-    pub(in crate::node) fn dequeue(&mut self, id: ActivationId) {
-        if let Some(at) = self.backlog.dequeue(id, &mut self.actions) {
-            self.timers.disarm(Some(at), Timer::GiveUp(id));
-        }
-    }
-
-    fn enqueue(&mut self, id: ActivationId) {
-        if let Some((name, at)) = self.backlog.enqueue(id, self.now, &self.env.cfg, &mut self.actions) {
-            self.timers.arm(at, Timer::GiveUp(id));
-            self.touch(&name);
-        }
-    }
-
-    fn arm_give_up(&mut self, id: ActivationId) {
-        if let Some((before, at)) = self.backlog.renew_deadline(id, self.now, &self.env.cfg) {
-            self.timers.disarm(before, Timer::GiveUp(id));
-            self.timers.arm(at, Timer::GiveUp(id));
-        }
-    }
+/// While the action's code is loading, here or at a peer, a call may wait for one more start timeout. Returns that, and the
+/// limit up to which a bundle gets further ones.
+fn start_extension_us(name: &ActionId, copies: Copies<'_>) -> Option<(Micros, Micros)> {
+    let action = copies.actions.get(name)?;
+    let is_large = !action.spec.constraints.bundles.is_empty();
+    let is_starting_here = action.staying(copies.pool).any(|(_, container)| container.is_starting());
+    let loads = action.switch.is_some() || is_starting_here || copies.is_starting_at_peer(action);
+    let is_worth_it = is_large || action.spec.constraints.is_single() || copies.costs.is_slow(action);
+    (loads && is_worth_it).then_some((action.spec.start_timeout_us, if is_large { LONGEST_FETCH_US } else { 0 }))
 }

@@ -12,10 +12,12 @@
 
 use std::sync::Arc;
 
+use crate::config::Config;
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Actions;
+use crate::node::deployments::trials::hold_us;
 use crate::node::{Action, Node};
 use crate::output::{EndCause, TrialLapse};
 use crate::quota::{Limit, Need};
@@ -50,12 +52,6 @@ impl Action {
 }
 
 impl Node {
-    /// The longest that a switch waits for the container of that revision to go.
-    pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
-        let stop_us = old.constraints.stop_timeout_us.unwrap_or(0);
-        old.timeout_us.saturating_add(self.cfg().stream_grace_us + stop_us + EXIT_US)
-    }
-
     /// Begins a switch where one is needed, whichever input the driver has chosen.
     pub(in crate::node) fn handle_deployment(
         &mut self,
@@ -65,7 +61,7 @@ impl Node {
     ) {
         match self.placement().switches_from(published, new) {
             Some(old) => self.handle_switch(old, new),
-            None => self.handle_trial(new, containers),
+            None => self.begin_trial(new, containers, hold_us(new, containers)),
         }
     }
 
@@ -114,27 +110,10 @@ impl Node {
         self.review_switch(name);
     }
 
-    pub fn holds(&self, name: &ActionId) -> bool {
-        self.actions.get(name).and_then(|action| action.switch.as_ref()).is_some_and(|switch| switch.trial.is_none())
-    }
-
-    pub(in crate::node) fn handle_hold(&mut self, spec: Arc<ActionSpec>) {
-        let name = spec.action.clone();
-        self.learn_spec(spec);
-        self.touch(&name);
-        self.begin_switch(&name, None);
-    }
-
-    pub(in crate::node) fn end_hold(&mut self, name: &ActionId) {
-        if self.holds(name) {
-            self.end_switch(name);
-        }
-    }
-
     /// Returns false if another is under way.
-    fn begin_switch(&mut self, name: &ActionId, trial: Option<ActionId>) -> bool {
+    pub(in crate::node) fn begin_switch(&mut self, name: &ActionId, trial: Option<ActionId>) -> bool {
         let Some(action) = self.actions.get(name).filter(|action| action.switch.is_none()) else { return false };
-        let exit_by = self.now + self.exit_patience_us(&action.spec);
+        let exit_by = self.now + self.cfg().exit_patience_us(&action.spec);
         let cause = if trial.is_some() { EndCause::Outdated } else { EndCause::VolumeNeeded };
         let needs_permit = trial.is_some() && action.spec.constraints.is_single() && !on(Mutation::SwitchWithoutPermit);
         // A container that is stuck has given its permit back.
@@ -177,7 +156,7 @@ impl Node {
         self.end_switch(&name);
     }
 
-    fn end_switch(&mut self, name: &ActionId) {
+    pub(in crate::node) fn end_switch(&mut self, name: &ActionId) {
         let Some(switch) = self.actions.get_mut(name).and_then(|action| action.switch.take()) else { return };
         self.quotas.want(name, None);
         self.recount(name);
@@ -209,5 +188,17 @@ impl Actions {
     fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
         let old = self.get(&trial.published())?;
         old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
+    }
+
+    pub(in crate::node) fn is_held(&self, name: &ActionId) -> bool {
+        self.get(name).and_then(|action| action.switch.as_ref()).is_some_and(|switch| switch.trial.is_none())
+    }
+}
+
+impl Config {
+    /// The longest that a switch waits for the container of that revision to go.
+    pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
+        let stop_us = old.constraints.stop_timeout_us.unwrap_or(0);
+        old.timeout_us.saturating_add(self.stream_grace_us + stop_us + EXIT_US)
     }
 }

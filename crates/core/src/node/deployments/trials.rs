@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use crate::config::Config;
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActionSpec};
 use crate::input::{Advice, StartFailure};
@@ -36,17 +37,6 @@ pub(in crate::node) enum Trial {
 }
 
 impl Node {
-    /// How long the container of a trial may take to come up, for an action with that start timeout.
-    pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
-        (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
-    }
-
-    pub(in crate::node) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
-        let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
-        let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
-        self.begin_trial(spec, containers, (HOLD_US + copy_us).saturating_add(peers_us));
-    }
-
     /// Once the trial has passed, its containers wait `hold_us` for their revision to be published.
     pub(super) fn begin_trial(&mut self, spec: &ActionSpec, containers: u32, hold_us: Micros) {
         let trial = spec.action.on_trial(&spec.revision);
@@ -57,7 +47,7 @@ impl Node {
         let release_us = spec.constraints.release_us;
         // Its container loads the code too, and is still starting while the command runs.
         spec.start_timeout_us += release_us.map_or(0, |us| us + spec.start_timeout_us);
-        self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
+        self.trials.begin(trial.clone(), self.env.cfg.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
         self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
@@ -238,4 +228,17 @@ fn is_held_up(trial: &ActionId, backlog: &Backlog, starts: Starts<'_>) -> bool {
             >= starts.cfg.max_memory_wait_us / 2
     }) && !serves
         && !starts.copies.runs_at_peers(action)
+}
+
+impl Config {
+    /// How long the container of a trial may take to come up, for an action with that start timeout.
+    pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
+        (self.max_memory_wait_us + START_US).saturating_add(timeout_us)
+    }
+}
+
+/// How long the containers of a trial that has passed wait for their revision to be published.
+pub(super) fn hold_us(spec: &ActionSpec, containers: u32) -> Micros {
+    let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
+    (HOLD_US + copy_us).saturating_add(if containers > 0 { spec.start_timeout_us } else { 0 })
 }

@@ -37,7 +37,9 @@ impl Node {
         let Some(action) = self.actions.get(&self.pool[number].action) else { return false };
         let Some(heir) = self.offers.choose_heir(action, |_| true, self.memory(), self.hosts()) else { return false };
         let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&heir, &action.spec);
-        self.begin_offer(number, self.now + overdue_after(start_us));
+        self.successions.begin_offer(number, self.now, self.now + overdue_after(start_us));
+        self.timers.disarm_all(&Timer::Successors);
+        self.successors_due();
         true
     }
 
@@ -46,7 +48,7 @@ impl Node {
         let number = intent.container.number;
         let Some(action) = worth_offering(number, self.costs(), self.hosts()) else { return };
         let name = action.spec.action.clone();
-        let asked = self.awaited_successor(number).flatten().cloned();
+        let asked = self.inventory().awaited_successor(number).flatten().cloned();
         let heir = asked.clone().or_else(|| self.offers.choose_heir(action, |_| true, self.memory(), self.hosts()));
         self.offers.note_full(self.now, &self.env.cfg);
         let Some(heir) = heir else { return };
@@ -62,10 +64,6 @@ impl Node {
         self.offers.note_made(heir, memory_mb, self.now, &self.env.cfg);
         self.actions.change(&action, |action| action.moves.note_made(number, heir.clone(), self.now));
         self.note(Event::Offered { container: number, action, heir: heir.clone() });
-    }
-
-    pub(in crate::node) fn note_offer_accepted(&mut self, number: u64) {
-        self.actions.change(&self.pool[number].action, |action| action.moves.note_accepted(number));
     }
 
     /// The heir's side. It declines by silence.

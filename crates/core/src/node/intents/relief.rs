@@ -11,20 +11,14 @@ use crate::node::{Action, Node};
 use crate::output::{IntentKind, Output};
 use crate::time::{Micros, SECOND, Time};
 
-/// Paging counts as lasting after this time.
-const LASTING_US: Micros = 20 * SECOND;
 /// A container that has had a run within this time stays.
 const LEAST_IDLE_US: Micros = 60 * SECOND;
 /// Less is not worth a move.
 const LEAST_RELIEF_MB: u64 = 16;
 
 impl Node {
-    pub(in crate::node) fn keeps_paging(&self) -> bool {
-        self.hosts().paging.level > 0 && self.swap.faulting_us(self.now) >= LASTING_US
-    }
-
     pub(in crate::node) fn relieve_paging(&mut self) {
-        if !self.keeps_paging() || !self.hosts().trades_offers() || !self.successions.is_empty() {
+        if !self.memory().keeps_paging() || !self.hosts().trades_offers() || !self.successions.is_empty() {
             return;
         }
         let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && has_no_visitors(c, self.now));
@@ -42,12 +36,6 @@ impl Node {
                 return;
             }
         }
-    }
-
-    /// Whether the move of an offered volume may go on. A visitor ends it.
-    pub fn offers_volume(&self, name: &ActionId) -> bool {
-        let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
-        containers.all(|(_, container)| has_no_visitors(container, self.now))
     }
 
     /// Returns whether the container has been offered.
@@ -93,4 +81,12 @@ fn has_no_visitors(container: &Container, now: Time) -> bool {
         && !container.has_used_sessions(now)
         && container.connections == 0
         && now.since(container.idle_since) >= LEAST_IDLE_US
+}
+
+impl Memory<'_> {
+    /// Whether the move of an offered volume may go on. A visitor ends it.
+    pub fn offers_volume(&self, name: &ActionId) -> bool {
+        let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(self.pool));
+        containers.all(|(_, container)| has_no_visitors(container, self.now))
+    }
 }

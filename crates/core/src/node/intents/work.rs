@@ -7,6 +7,7 @@
 //! | memory | only a waiting call overrules it; it then claims memory to resume | the same, but it resumes only into free memory |
 //! | an update or a drain | it retires, and stays until a deadline | no effect |
 
+use crate::config::Config;
 use crate::container::{Call, Cause, Container, LEAST_PAUSE_US, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
@@ -16,6 +17,7 @@ use crate::node::services::streams::is_in_the_way;
 use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
+use crate::parts::effects::Effects;
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
@@ -29,13 +31,13 @@ impl Node {
         if self.pool[number].veto(self.now, self.cfg()).is_some() {
             self.object_to_round(number);
         }
-        self.note_work(number);
-        self.grant_busy(number);
+        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
         self.review_exit(number);
         self.arm_idle(number);
     }
 
-    /// The program has shown that it is at work. [`Self::note_work`] has to follow.
+    /// The program has shown that it is at work. [`Container::note_work`] has to follow.
     pub(in crate::node) fn object_to_round(&mut self, number: u64) {
         if !self.pool[number].intent.as_ref().is_some_and(|it| it.cause.insists() || it.cause.asks_heir()) {
             self.note_use(number);
@@ -55,7 +57,7 @@ impl Node {
         if has_vetoed && container.state() == Lifecycle::Warm {
             container.idle_since = self.now;
         }
-        self.note_work(number);
+        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
         self.arm_idle(number);
         self.end_if_retired(number);
     }
@@ -67,7 +69,7 @@ impl Node {
         let held_until = container.work.0.bound(self.cfg()).min(self.now + self.cfg().max_hold_us.max(SECOND));
         self.note(Event::ProgramVetoed { container: number, action: container.action.clone(), reason });
         self.pool.change(number, |container| container.work.0.held_until = held_until);
-        self.note_work(number);
+        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
         self.arm_idle(number);
         true
     }
@@ -80,38 +82,6 @@ impl Node {
         {
             self.on_veto(self.id.clone(), intent.container.clone(), intent.round, 0, reason);
         }
-    }
-
-    /// A pause commits. One for memory leaves a service the rest of its grace, in which it may have work that shows in no way.
-    pub(in crate::node) fn interrupt_work(&mut self, number: u64, cause: Cause) {
-        self.note_if_overruled(number);
-        let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
-        let Some(container) = self.pool.get_mut(number) else { return };
-        let left_us = (container.idle_since + grace_us).since(self.now);
-        let is_owed = container.is_service() && cause.is_urgent() && container.runs_started > 0;
-        container.work.0.paused_at = self.now;
-        container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
-        container.work.0.owed_us = if is_owed { left_us } else { 0 };
-    }
-
-    pub(in crate::node) fn note_if_overruled(&mut self, number: u64) {
-        let container = &self.pool[number];
-        let busy = (container.work.0.jobs > 0).then_some(VetoReason::Busy);
-        if let Some(reason) = busy.or(container.veto(self.now, self.cfg())) {
-            self.note(Event::ProgramOverruled { container: number, action: container.action.clone(), reason });
-        }
-    }
-
-    /// A resume has ended.
-    pub(in crate::node) fn continue_work(&mut self, number: u64) {
-        let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
-        let Some(container) = self.pool.get_mut(number) else { return };
-        let is_called = container.work.0.call.take() == Some(Call::Bytes);
-        if std::mem::take(&mut container.work.0.wants_resume) && !is_called {
-            container.idle_since = self.now - grace_us.saturating_sub(container.work.0.owed_us.max(SECOND));
-            container.fresh = None;
-        }
-        self.grant_busy(number);
     }
 
     /// Called in each probe period.
@@ -157,35 +127,52 @@ impl Node {
         if self.now < ends_at {
             self.timers.arm(ends_at, Timer::WorkEnd(number));
         }
-        self.note_work(number);
-        self.grant_busy(number);
+        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
+    }
+}
+
+impl Container {
+    /// A pause commits. One for memory leaves a service the rest of its grace, in which it may have work that shows in no way.
+    pub(in crate::node) fn interrupt_work(&mut self, cause: Cause, now: Time, cfg: &Config) {
+        let left_us = (self.idle_since + cfg.pause_after_us(self.slots)).since(now);
+        let is_owed = self.is_service() && cause.is_urgent() && self.runs_started > 0;
+        self.work.0.paused_at = now;
+        self.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
+        self.work.0.owed_us = if is_owed { left_us } else { 0 };
     }
 
-    /// An operator waits no longer for the program of a retiring container.
-    pub(in crate::node) fn end_work(&mut self, number: u64) {
-        let intent = IntentId { container: self.container_id(number), round: self.pool[number].rounds.last() };
-        self.emit(Output::IntentAnswer { container: number, answer: Ok(intent) });
-        self.pool.change(number, |container| container.work.0.ends_at = Some(self.now));
-        self.end_if_retired(number);
+    /// A resume has ended.
+    pub(in crate::node) fn continue_work(&mut self, now: Time, cfg: &Config) {
+        let is_called = self.work.0.call.take() == Some(Call::Bytes);
+        if std::mem::take(&mut self.work.0.wants_resume) && !is_called {
+            self.idle_since = now - cfg.pause_after_us(self.slots).saturating_sub(self.work.0.owed_us.max(SECOND));
+            self.fresh = None;
+        }
+    }
+
+    pub(in crate::node) fn note_if_overruled(&self, number: u64, now: Time, cfg: &Config, effects: &mut Effects) {
+        if let Some(reason) = (self.work.0.jobs > 0).then_some(VetoReason::Busy).or(self.veto(now, cfg)) {
+            effects.note(Event::ProgramOverruled { container: number, action: self.action.clone(), reason });
+        }
     }
 
     /// A container that is frozen, or about to be, gets its grant after the resume. A run may wait for it, though.
-    pub(in crate::node) fn grant_busy(&mut self, number: u64) {
-        let container = &self.pool[number];
-        let is_awake = container.is_starting() || matches!(container.state(), Lifecycle::Warm | Lifecycle::Retiring);
-        let is_overruled = container.unused() && container.intent.as_ref().is_some_and(|intent| intent.cause.insists());
-        if is_awake && !is_overruled && !container.is_frozen && container.work.0.jobs > 0 {
-            let ends_in_us = container.work.0.ends_at.map(|at| at.since(self.now));
-            self.emit(Output::GrantBusy { container: number, ends_in_us });
+    pub(in crate::node) fn grant_busy(&self, number: u64, now: Time, effects: &mut Effects) {
+        let is_awake = self.is_starting() || matches!(self.state(), Lifecycle::Warm | Lifecycle::Retiring);
+        let is_overruled = self.unused() && self.intent.as_ref().is_some_and(|intent| intent.cause.insists());
+        if is_awake && !is_overruled && !self.is_frozen && self.work.0.jobs > 0 {
+            let ends_in_us = self.work.0.ends_at.map(|at| at.since(now));
+            effects.emit(Output::GrantBusy { container: number, ends_in_us });
         }
     }
 
     /// Work restarts the count of cancelled rounds, as a run does.
-    pub(in crate::node) fn note_work(&mut self, number: u64) {
-        let work = &self.pool[number].work.0;
-        let busy_until = (work.jobs > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
-        self.pool.change(number, |container| container.rounds.used());
-        self.record(|_| Fact::Works { container: number, busy_until });
+    pub(in crate::node) fn note_work(&mut self, number: u64, cfg: &Config, effects: &mut Effects) {
+        let work = &self.work.0;
+        let busy_until = (work.jobs > 0).then(|| work.ends_at.unwrap_or(work.bound(cfg)));
+        self.rounds.used();
+        effects.record(|| Fact::Works { container: number, busy_until });
     }
 }
 

@@ -4,13 +4,14 @@
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::ids::{ActionId, ActivationId, NodeId, RequestId, StreamId};
 use crate::input::RemoteEnd;
-use crate::message::{Granted, Recall, Release, Run};
+use crate::message::{Granted, Run};
+use crate::node::placement::ahead::COPY_US;
 use crate::node::{Node, Timer};
 use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
 use crate::parts::held_leases::{HeldLease, LeaseKey};
-use crate::parts::requests::{OutRequest, OutReserve, OutRun};
+use crate::parts::requests::{OutRequest, OutRun};
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
 
@@ -25,18 +26,6 @@ struct Sent {
 }
 
 impl Node {
-    /// Tells the history of a change of the lease's slots or end.
-    fn record_belief(&mut self, key: &LeaseKey) {
-        if self.env.step.is_some()
-            && let Some(lease) = self.held.get(key)
-        {
-            let container = lease.container.clone();
-            let slots = lease.believed_slots();
-            let belief = Fact::Believes { container, fence: key.fence, slots, until: lease.expires_at };
-            self.record(|_| belief);
-        }
-    }
-
     /// How long a run with that timeout may take at an owner, which may be this node.
     pub fn longest_run_us(&self, owner: &NodeId, timeout_us: Micros) -> Micros {
         let profile = self.peers.get(owner).and_then(|peer| peer.profile.as_deref()).unwrap_or(self.profile());
@@ -44,7 +33,7 @@ impl Node {
     }
 
     pub(in crate::node) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {
-        self.dequeue(id);
+        self.queueing().dequeue(id);
         let Some(activation) = self.backlog.get(id) else { return };
         let attempt = activation.attempt;
         let name = activation.action.clone();
@@ -80,9 +69,7 @@ impl Node {
 
     pub(in crate::node) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
         let Granted { container, fence, slots, ttl_us, reused } = granted;
-        if request.epoch != self.epoch {
-            return;
-        }
+
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             return;
@@ -101,8 +88,8 @@ impl Node {
         let recalled = reserve.early_recalls.contains(&fence);
         let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
         let current = self.peers.get(&key.owner).is_some_and(|p| p.epoch == fence.epoch);
-        self.learn_from_grant(&reserve.send, slots);
-        self.measure_round_trip(&reserve);
+        self.actions.change(&name, |action| action.learn_from_grant(&reserve.send, slots, &self.peers));
+        reserve.measure_round_trip(&mut self.env.estimates, &self.backlog, self.now);
         if with_run {
             self.requests.note_grant(request.number, key.clone(), &mut self.actions);
         } else {
@@ -122,30 +109,20 @@ impl Node {
         }
         self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
         self.timers.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
-        self.record_belief(&key);
+        self.holder().record_belief(&key);
         if reserve.send.container.is_some() {
             self.serve_visitors(&name, u64::MAX);
         }
         self.serve_queue(&name);
         if recalled {
-            self.release_held(&key.owner, fence);
+            self.holder().release(&key.owner, fence);
         }
         // What the queue no longer needs goes back at once.
-        self.give_back(&key);
+        self.holder().give_back(&key);
         self.touch(&name);
     }
 
-    /// Measures the round trip, if the answer to this Reserve waited for nothing else.
-    fn measure_round_trip(&mut self, reserve: &OutReserve) {
-        if reserve.send.wait_us == 0 && reserve.tries == 1 && reserve.left_at_once(&self.backlog) {
-            self.env.estimates.round_trip(&reserve.send.to, self.now.since(reserve.sent_at));
-        }
-    }
-
     pub(in crate::node) fn on_denied(&mut self, request: &RequestId, denial: Denial) {
-        if request.epoch != self.epoch {
-            return;
-        }
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             // Another epoch denied a retry, so the outcome of the granted run is unknown.
@@ -154,7 +131,7 @@ impl Node {
         let reserve = reserve.clone();
         self.close_request(request.number);
         let name = reserve.send.action.clone();
-        self.measure_round_trip(&reserve);
+        reserve.measure_round_trip(&mut self.env.estimates, &self.backlog, self.now);
         // Handle the attached activation first, so that no later path loses it.
         if let Some(id) = reserve.run {
             // Another epoch, or an owner that has closed the number, can't know whether an earlier copy ran.
@@ -170,9 +147,6 @@ impl Node {
     }
 
     pub(in crate::node) fn on_reserve_failed(&mut self, request: &RequestId, never_sent: bool) {
-        if request.epoch != self.epoch {
-            return;
-        }
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         if reserve.granted {
             // The grant came and the run's answer did not.
@@ -198,23 +172,17 @@ impl Node {
 
     /// The origin takes the activation back, and has not sent the request: nothing is wrong with the peer.
     pub(in crate::node) fn on_reserve_withdrawn(&mut self, request: &RequestId) {
-        if request.epoch != self.epoch {
-            return;
-        }
         let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
         let reserve = reserve.clone();
         let name = reserve.send.action.clone();
-        self.drop_request(request.number);
+        self.requests.remove_unsent(request.number, &mut self.actions);
         if let Some(id) = reserve.run {
-            self.withdrawn(id);
+            self.queueing().withdrawn(id);
         }
         self.touch(&name);
     }
 
     pub(in crate::node) fn on_run_answered(&mut self, request: &RequestId, end: RemoteEnd) {
-        if request.epoch != self.epoch {
-            return;
-        }
         if end == RemoteEnd::Unknown
             && let Some(again) = self.requests.retry(request.number, self.now)
         {
@@ -236,7 +204,7 @@ impl Node {
                 let key = run.lease.clone();
                 let action = run.send.action.clone();
                 if end == RemoteEnd::Withdrawn {
-                    self.drop_request(request.number);
+                    self.requests.remove_unsent(request.number, &mut self.actions);
                     self.held.note_unsent(&key, served);
                 } else {
                     self.close_request(request.number);
@@ -255,19 +223,18 @@ impl Node {
 
     fn run_ended(&mut self, id: ActivationId, key: &LeaseKey, name: &ActionId, sent: Sent, end: RemoteEnd) {
         let Sent { at: sent_at, unsure, is_stream } = sent;
-        let margin = self.cfg().margin_us;
         let ttl = self.cfg().ttl_us;
         let now = self.now;
         self.held.end_run(key, &mut self.actions);
         // Renewal counts from the send: the owner counts from the acceptance, which came later.
         if let RemoteEnd::Answered { renewed_us: renewed_us @ 1.., .. } = end
-            && let Some((before, at)) = self.held.renew(key, (sent_at + renewed_us.min(ttl)) - margin)
+            && let Some((before, at)) = self.held.renew(key, (sent_at + renewed_us.min(ttl)) - self.env.cfg.margin_us)
         {
             if before <= now {
                 // The expiry timer fired while the run was in flight.
                 self.timers.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
             }
-            self.record_belief(key);
+            self.holder().record_belief(key);
         }
         // A service's caller who hangs up leaves the end unknown.
         if let Some(spec) = self.actions.get(name).map(|action| &action.spec)
@@ -280,13 +247,19 @@ impl Node {
             RemoteEnd::Answered { transit_us, .. } => {
                 if !is_stream {
                     let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
-                    self.note_transit(name, lost_us);
+                    // A copy here spares later calls the time that runs have lost on their links.
+                    if lost_us > COPY_US
+                        && self.actions.get(name).is_some_and(|it| lost_us > self.starts().own_copy_us(it))
+                    {
+                        self.env.estimates.forget_losses(name);
+                        self.want_containers(name, 1);
+                    }
                 }
-                self.answered(id);
+                self.queueing().answered(id);
             }
             RemoteEnd::Refused(refusal) => {
                 // Whatever the reason, the lease is not what this node believes it to be.
-                self.lose_lease(key);
+                self.holder().lose(key);
                 if unsure && matches!(refusal, RunRefusal::WrongEpoch | RunRefusal::StaleRequest) {
                     self.indeterminate(id);
                 } else if refusal == RunRefusal::NotStarted {
@@ -296,21 +269,21 @@ impl Node {
                 }
             }
             RemoteEnd::NeverSent if !unsure => {
-                self.lose_lease(key);
+                self.holder().lose(key);
                 self.came_back(id);
             }
-            RemoteEnd::Withdrawn if !unsure => self.withdrawn(id),
+            RemoteEnd::Withdrawn if !unsure => self.queueing().withdrawn(id),
             RemoteEnd::NeverSent | RemoteEnd::Withdrawn | RemoteEnd::Unknown => {
                 self.fitness.suspect(&key.owner);
-                self.lose_lease(key);
+                self.holder().lose(key);
                 self.indeterminate(id);
             }
         }
         let done = self.held.get(key).is_some_and(|l| l.running == 0 && now >= l.expires_at);
         if done {
-            self.drop_held(key);
+            self.holder().remove(key);
         } else if self.held.get(key).is_some_and(|l| l.recalled) {
-            self.give_back(key);
+            self.holder().give_back(key);
         }
         self.touch(name);
     }
@@ -323,85 +296,6 @@ impl Node {
             self.requeue(id);
         } else {
             self.refuse_for_lack(id);
-        }
-    }
-
-    pub(in crate::node) fn on_recall(&mut self, Recall { owner, owner_epoch, fence }: Recall) {
-        if fence.epoch != owner_epoch {
-            return;
-        }
-        let key = LeaseKey { owner, fence };
-        if self.held.get(&key).is_some() {
-            return self.release_held(&key.owner, fence);
-        }
-        // A recall may be faster than the grant that it is for.
-        self.requests.note_early_recall(&key.owner, fence);
-    }
-
-    /// Sends no more runs on a held lease, and gives its slots back as their runs end.
-    pub(in crate::node) fn release_held(&mut self, owner: &NodeId, fence: Fence) {
-        let key = LeaseKey { owner: owner.clone(), fence };
-        if let Some(name) = self.held.recall(&key) {
-            self.give_back(&key);
-            self.touch(&name);
-        }
-    }
-
-    /// Gives the slots back that no run uses; with none in use the lease is over.
-    pub(in crate::node) fn give_back(&mut self, key: &LeaseKey) {
-        if let Some(lease) = self.held.shrink(key, &mut self.actions) {
-            let container = lease.container.clone();
-            let keep = lease.running;
-            let release =
-                Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.fence, keep };
-            self.record_belief(key);
-            self.emit(Output::SendRelease { to: key.owner.clone(), release });
-        }
-        if self.held.get(key).is_some_and(|l| l.running == 0) {
-            self.drop_held(key);
-        }
-    }
-
-    pub(in crate::node) fn held_end(&mut self, owner: NodeId, fence: Fence) {
-        let key = LeaseKey { owner, fence };
-        let Some(lease) = self.held.get(&key) else { return };
-        if self.now < lease.expires_at {
-            // Renewed since: runs move no timer.
-            let at = lease.expires_at;
-            return self.timers.arm(at, Timer::HeldEnd(key.owner, key.fence));
-        }
-        let name = lease.action.clone();
-        if lease.running == 0 {
-            self.drop_held(&key);
-        }
-        self.touch(&name);
-    }
-
-    /// The owner does not know the lease any more: nothing more is sent on it.
-    fn lose_lease(&mut self, key: &LeaseKey) {
-        if self.held.lose(key, self.now) {
-            self.record_belief(key);
-            self.note(Event::LeaseLost { owner: key.owner.clone(), fence: key.fence });
-        }
-    }
-
-    fn drop_held(&mut self, key: &LeaseKey) {
-        let Some(lease) = self.held.remove(key, &mut self.actions) else { return };
-        if lease.believed_slots() > 0 {
-            let container = lease.container;
-            let until = lease.expires_at;
-            self.record(|_| Fact::Believes { container, fence: key.fence, slots: 0, until });
-        }
-        self.touch(&lease.action);
-    }
-
-    /// A peer came back under a newer epoch: what it granted before is void.
-    pub(in crate::node) fn void_held_of(&mut self, peer: &NodeId, before: Epoch) {
-        for key in self.held.granted_before(peer, before) {
-            self.lose_lease(&key);
-            if self.held.get(&key).is_some_and(|l| l.running == 0) {
-                self.drop_held(&key);
-            }
         }
     }
 }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use crate::cause::ColdCause;
 use crate::history::Fact;
-use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
+use crate::ids::{ActionId, Epoch, NodeId};
 use crate::message::Reserve;
-use crate::node::Node;
 use crate::node::calls::causes::cold_cause;
-use crate::node::views::{Supply, overdue_after};
+use crate::node::views::{Candidates, Queues, Supply, overdue_after};
+use crate::node::{Action, Node};
 use crate::output::{Advert, Attempt, Denial, Output, SendReserve};
+use crate::parts::backlog::Backlog;
+use crate::parts::peer_view::PeerView;
 use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
@@ -75,48 +77,6 @@ struct CandidateRank {
 }
 
 impl Node {
-    /// The best Reserve that costs less than waiting: a free slot, else a place in a line, else a start at a peer.
-    pub(in crate::node) fn best_candidate(&mut self, name: &ActionId, supply: &Supply) -> Option<Candidate> {
-        let draw = self.random(usize::MAX);
-        let action = self.actions.get(name)?;
-        let queued = action.queue.len() as u32;
-        let pays = |c: &Candidate| match c.ask {
-            // A slot that is free now is worth taking even while others are on their way.
-            Ask::FreeSlot => c.cost < supply.wait_now_us(queued),
-            Ask::Wait | Ask::Visit => c.cost < supply.wait_us(queued),
-            Ask::Start => c.cost < self.queues().demand_us(action, supply, supply.coming),
-        };
-        let is_slow = self.costs().is_slow(action);
-        let asker = self.candidates().asker(action);
-        let rank = |(peer, advert): (&NodeId, Advert)| {
-            let candidate = self.candidates().candidate(action, asker?, peer, advert).filter(pays)?;
-            let promising = if candidate.ask == Ask::FreeSlot { advert.free_bucket > 0 } else { advert.paused > 0 };
-            let rank = CandidateRank {
-                ask: candidate.ask,
-                awaits_slow_start: is_slow && !advert.has_copy(),
-                is_outside_zone: !self.hosts().is_in_own_zone(peer),
-                is_long_shot: !promising,
-            };
-            Some((rank, candidate))
-        };
-        let mut ranked: Vec<_> = self.copies().owners(action).filter_map(rank).collect();
-        let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
-            let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
-            return if is_short { self.candidates().peer_with_room(action, &pays) } else { None };
-        };
-        // A random one of the best, so that origins spread over the owners.
-        ranked.retain(|(rank, _)| *rank == best);
-        let (_, candidate) = ranked.swap_remove(draw % ranked.len());
-        Some(candidate)
-    }
-
-    pub(in crate::node) fn reserve_for_visitors(&mut self, name: &ActionId, wanted: &ContainerId, visitors: u32) {
-        let wait_us = self.cfg().longest_wait_us();
-        let candidate =
-            Candidate { peer: wanted.owner.clone(), ask: Ask::Visit, cost: 0, lost_us: 0, wait_us, run: None };
-        self.send_reserve(name, candidate, visitors, Some(wanted.number));
-    }
-
     pub(in crate::node) fn send_reserve(
         &mut self,
         name: &ActionId,
@@ -160,10 +120,11 @@ impl Node {
             run,
         };
         if let Some(run) = run {
-            self.dequeue(run.activation);
+            self.queueing().dequeue(run.activation);
             if wait_us > 0 && self.env.estimates.service(name).is_some() {
                 // The home has to hear of a call that waits in a line. A fixed beat meets short waits in proportion.
-                self.arm_decide_at(name, self.now.next_beat(self.cfg().decide_interval_us));
+                let at = self.now.next_beat(self.cfg().decide_interval_us);
+                self.actions.change(name, |action| action.arm_decide(at, &mut self.timers));
             }
         }
         self.record(|_| Fact::Asked { to: to.clone(), owner_epoch });
@@ -171,19 +132,6 @@ impl Node {
         self.emit(Output::SendReserve(send.clone()));
         self.requests.add_reserve(send, self.now, &mut self.actions);
         true
-    }
-
-    /// A grant shows that its owner has a warm container, which gossip may not have told yet.
-    pub(in crate::node) fn learn_from_grant(&mut self, send: &SendReserve, slots: u32) {
-        if !self.is_current(send) {
-            return;
-        }
-        let Some(action) = self.actions.get_mut(&send.action) else { return };
-        if self.peers.advert(&send.to, action.hash).is_none_or(|a| a.warm == 0) {
-            let free_bucket = Advert::bucket(action.spec.concurrency.saturating_sub(slots));
-            let advert = Advert { warm: 1, free_bucket, ..Advert::default() };
-            action.lead = Some(Lead { owner: send.to.clone(), epoch: send.owner_epoch, advert });
-        }
     }
 
     /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
@@ -194,10 +142,7 @@ impl Node {
         }
         let now = self.now;
         let news_us = self.cfg().news_within_us();
-        let Some(action) = self.actions.get(&send.action) else { return };
-        if !self.is_current(send) {
-            return;
-        }
+        let Some(action) = self.actions.get(&send.action).filter(|it| it.is_current(send, &self.peers)) else { return };
         if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
             return;
         }
@@ -250,18 +195,68 @@ impl Node {
             self.on_start_failed_at_peer(&send.action);
         }
     }
+}
 
-    /// Gossip shows that a peer has something to offer now, whatever it denied before.
-    pub(in crate::node) fn end_backoff(&mut self, name: &ActionId, peer: &NodeId) {
-        if let Some(action) = self.actions.get_mut(name) {
-            action.backoff.retain(|(other, _), _| other != peer);
-            self.backlog.change_searches(&action.queue, |search| search.failed_starters.retain(|other| other != peer));
+impl Candidates<'_> {
+    /// The best Reserve that costs less than waiting: a free slot, else a place in a line, else a start at a peer.
+    /// `draw` is a random number, which chooses among equals.
+    pub(in crate::node) fn best(
+        &self,
+        action: &Action,
+        supply: &Supply,
+        queues: Queues<'_>,
+        draw: usize,
+    ) -> Option<Candidate> {
+        let queued = action.queue.len() as u32;
+        let pays = |c: &Candidate| match c.ask {
+            // A slot that is free now is worth taking even while others are on their way.
+            Ask::FreeSlot => c.cost < supply.wait_now_us(queued),
+            Ask::Wait | Ask::Visit => c.cost < supply.wait_us(queued),
+            Ask::Start => c.cost < queues.demand_us(action, supply, supply.coming),
+        };
+        let is_slow = self.costs.is_slow(action);
+        let asker = self.asker(action);
+        let rank = |(peer, advert): (&NodeId, Advert)| {
+            let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
+            let promising = if candidate.ask == Ask::FreeSlot { advert.free_bucket > 0 } else { advert.paused > 0 };
+            let rank = CandidateRank {
+                ask: candidate.ask,
+                awaits_slow_start: is_slow && !advert.has_copy(),
+                is_outside_zone: !self.hosts.is_in_own_zone(peer),
+                is_long_shot: !promising,
+            };
+            Some((rank, candidate))
+        };
+        let mut ranked: Vec<_> = self.copies.owners(action).filter_map(rank).collect();
+        let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
+            let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
+            return if is_short { self.peer_with_room(action, &pays) } else { None };
+        };
+        // A random one of the best, so that origins spread over the owners.
+        ranked.retain(|(rank, _)| *rank == best);
+        let (_, candidate) = ranked.swap_remove(draw % ranked.len());
+        Some(candidate)
+    }
+}
+
+impl Action {
+    /// A grant shows that its owner has a warm container, which gossip may not have told yet.
+    pub(super) fn learn_from_grant(&mut self, send: &SendReserve, slots: u32, peers: &PeerView) {
+        if self.is_current(send, peers) && peers.advert(&send.to, self.hash).is_none_or(|advert| advert.warm == 0) {
+            let free_bucket = Advert::bucket(self.spec.concurrency.saturating_sub(slots));
+            let advert = Advert { warm: 1, free_bucket, ..Advert::default() };
+            self.lead = Some(Lead { owner: send.to.clone(), epoch: send.owner_epoch, advert });
         }
     }
 
+    /// Gossip shows that a peer has something to offer now, whatever it denied before.
+    pub(in crate::node) fn end_backoff(&mut self, peer: &NodeId, backlog: &mut Backlog) {
+        self.backoff.retain(|(other, _), _| other != peer);
+        backlog.change_searches(&self.queue, |search| search.failed_starters.retain(|other| other != peer));
+    }
+
     /// An answer about an older revision, or from an older epoch, says nothing about the peer as it is now.
-    fn is_current(&self, send: &SendReserve) -> bool {
-        self.peers.get(&send.to).is_some_and(|peer| peer.epoch == send.owner_epoch)
-            && self.actions.get(&send.action).is_some_and(|action| action.spec.revision == send.revision)
+    fn is_current(&self, send: &SendReserve, peers: &PeerView) -> bool {
+        peers.get(&send.to).is_some_and(|peer| peer.epoch == send.owner_epoch) && self.spec.revision == send.revision
     }
 }

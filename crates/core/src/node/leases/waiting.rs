@@ -1,20 +1,22 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
+use crate::config::Config;
 use crate::container::Container;
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
 use crate::node::services::overflow::{Opening, overflow};
+use crate::node::views::Queues;
 use crate::node::{Action, Node, Timer};
 use crate::output::Denial;
 use crate::parts::request_dedup::Answer;
+use crate::time::{Micros, Time};
 
 impl Node {
     pub(in crate::node) fn wait_for_slot(&mut self, reserve: Reserve) {
         let name = reserve.action.clone();
-        let most = self.cfg().waiting_per_action;
         let Some(action) = self.actions.get(&name) else { return };
-        if action.waiting.count_all() >= most {
+        if action.waiting.count_all() >= self.env.cfg.waiting_per_action {
             return self.deny(&reserve, Denial::NoCapacity);
         }
         let place = self.next_arrival();
@@ -22,11 +24,6 @@ impl Node {
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
         self.timers.arm(until, Timer::WaitEnd(reserve.request.clone()));
         self.lines.join(reserve, place, &mut self.actions);
-    }
-
-    /// Grants free slots to peers that wait, in order of arrival, once no own activation does.
-    pub(in crate::node) fn serve_waiting(&mut self, name: &ActionId) {
-        while self.actions.get(name).is_some_and(|action| action.queue.is_empty()) && self.serve_first_in_line(name) {}
     }
 
     /// A peer that can't start a container soon would starve behind the own queue, so the line gets every other slot.
@@ -38,8 +35,7 @@ impl Node {
                     || self.costs().is_slow(action)
                     || self.costs().capacity(action).is_some())
         };
-        if self.actions.get(name).is_some_and(is_contended)
-            && self.opening_for_line(name).is_some()
+        if self.actions.get(name).is_some_and(|it| is_contended(it) && opening_for_line(it, self.queues()).is_some())
             && let Some(action) = self.actions.get_mut(name)
         {
             action.is_lines_turn = !action.is_lines_turn;
@@ -50,19 +46,10 @@ impl Node {
     }
 
     /// Returns false if the line is empty, or has to wait.
-    fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
+    pub(in crate::node) fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let Some(request) = action.waiting.values().next().cloned() else { return false };
-        self.serve_in_line(&request, self.opening_for_line(name))
-    }
-
-    /// The line shares the closed slots that the own queue may take.
-    fn opening_for_line(&self, name: &ActionId) -> Option<Opening> {
-        self.grantable(name).map(Opening::unbounded).or_else(|| {
-            let action = self.actions.get(name)?;
-            let first = self.lines.get(action.waiting.values().next()?)?;
-            overflow(name, first.waited_us.max(self.queues().waited_us(action)), self.copies())
-        })
+        self.serve_in_line(&request, opening_for_line(action, self.queues()))
     }
 
     /// Answers a Reserve in the line, unless it has to wait because there is no `opening` for it.
@@ -76,24 +63,11 @@ impl Node {
         } else if let Some(opening) = opening
             && let Some(reserve) = self.lines.leave(request, &mut self.actions)
         {
-            self.grant_within(opening, reserve);
+            self.grant(opening.container, &opening.limit(reserve));
         } else {
             return false;
         }
         true
-    }
-
-    /// Claims a container for peers that requested a start and find no slot here.
-    pub(in crate::node) fn start_for_waiting(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name) else { return };
-        let asked = action.waiting.values().filter_map(|r| self.lines.get(r)).any(|reserve| reserve.start);
-        if asked
-            && self.starts().may_start(name)
-            && !self.starts().slot_comes(name)
-            && self.starts().is_short_of_slots(action)
-        {
-            self.claim(name);
-        }
     }
 
     /// Peers wait and nothing warm is there or coming: a paused container is resumed for them.
@@ -142,19 +116,6 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be
-    /// denied at once, and each would start a container.
-    fn note_sent_away(&mut self, name: &ActionId) {
-        let Some(until) = self.actions.get(name).map(|action| self.now + self.costs().start_us(action)) else { return };
-        let now = self.now;
-        let most = self.cfg().waiting_per_action;
-        let Some(action) = self.actions.get_mut(name).filter(|action| !action.waiting.is_empty()) else { return };
-        action.sent_away.retain(|until| now < *until);
-        if action.sent_away.len() < most {
-            action.sent_away.push(until);
-        }
-    }
-
     /// Denies the peers for which a container of their own pays, the last in line first.
     pub(in crate::node) fn shorten_line(&mut self, name: &ActionId) {
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
@@ -164,7 +125,8 @@ impl Node {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);
-            self.note_sent_away(name);
+            let Some(start_us) = self.actions.get(name).map(|action| self.costs().start_us(action)) else { return };
+            self.actions.change(name, |action| action.note_sent_away(start_us, self.now, &self.env.cfg));
         }
     }
 
@@ -181,4 +143,31 @@ impl Node {
         let Some(reserve) = self.lines.leave(request, &mut self.actions) else { return };
         self.deny(&reserve, denial);
     }
+}
+
+impl Action {
+    /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be
+    /// denied at once, and each would start a container.
+    fn note_sent_away(&mut self, start_us: Micros, now: Time, cfg: &Config) {
+        if !self.waiting.is_empty() {
+            self.sent_away.retain(|until| now < *until);
+            self.sent_away.extend((self.sent_away.len() < cfg.waiting_per_action).then_some(now + start_us));
+        }
+    }
+}
+
+/// Whether peers in the line have asked for a start, and find no slot here.
+pub(in crate::node) fn line_needs_start(action: &Action, queues: Queues<'_>) -> bool {
+    let Queues { lines, starts, .. } = queues;
+    let name = &action.spec.action;
+    let is_asked = action.waiting.values().filter_map(|request| lines.get(request)).any(|reserve| reserve.start);
+    is_asked && starts.may_start(name) && !starts.slot_comes(name) && starts.is_short_of_slots(action)
+}
+
+/// The line shares the closed slots that the own queue may take.
+fn opening_for_line(action: &Action, queues: Queues<'_>) -> Option<Opening> {
+    action.grantable(queues.pool).map(Opening::unbounded).or_else(|| {
+        let first = queues.lines.get(action.waiting.values().next()?)?;
+        overflow(&action.spec.action, first.waited_us.max(queues.waited_us(action)), queues.copies)
+    })
 }

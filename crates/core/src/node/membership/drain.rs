@@ -10,10 +10,12 @@ use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActivationId};
 use crate::node::Action;
 use crate::node::action::Actions;
+use crate::node::membership::successions::Successions;
 use crate::node::views::Copies;
-use crate::output::{Denial, DrainEnd, Refusal};
+use crate::output::{Denial, DrainEnd, Event, Output, Refusal};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
+use crate::parts::effects::Effects;
 use crate::parts::pool::ContainerPool;
 use crate::parts::requests::Requests;
 use crate::time::{Micros, SECOND, Time};
@@ -84,7 +86,7 @@ impl Drain {
         self.way.is_some()
     }
 
-    pub(super) fn ends_process(&self) -> bool {
+    pub(in crate::node) fn ends_process(&self) -> bool {
         matches!(self.way, Some(Way::Stop | Way::HandOver { .. }))
     }
 
@@ -102,13 +104,18 @@ impl Drain {
         (self.is_active() && !self.ended).then_some(self.deadline)
     }
 
-    pub(super) fn holds_restart_up(&self) -> bool {
+    pub(in crate::node) fn holds_restart_up(&self) -> bool {
         self.serves_on
     }
 
     /// Whether the action is a service that still takes new requests, since the restart is held up.
     pub(in crate::node) fn serves_on(&self, name: &ActionId, actions: &Actions) -> bool {
         self.serves_on && actions.get(name).is_some_and(|action| action.spec.is_service())
+    }
+
+    /// Whether peers still get slots of the action.
+    pub(in crate::node) fn serves_peers(&self, name: &ActionId, actions: &Actions, successions: &Successions) -> bool {
+        successions.has_any_of(name, actions) || self.serves_on(name, actions)
     }
 
     /// Whether nothing of the action is started here any more.
@@ -162,7 +169,7 @@ impl Drain {
     }
 
     /// Whether the container stays for the next life of this node: nothing runs in it.
-    pub(super) fn is_handed_over(&self, container: &Container) -> bool {
+    pub(in crate::node) fn is_handed_over(&self, container: &Container) -> bool {
         let is_at_rest = match container.state() {
             Lifecycle::Paused => true,
             Lifecycle::Adopting => container.is_adopted_soon(),
@@ -233,11 +240,15 @@ impl Drain {
         DrainEnd { containers, at_peers, owed: work.backlog.kept() as u32, ..DrainEnd::default() }
     }
 
-    /// Ends the drain, and adds what was ended by force to its report.
-    pub(super) fn end(&mut self, report: DrainEnd) -> DrainEnd {
+    /// Ends the drain, and reports that, together with what was ended by force.
+    pub(super) fn end(&mut self, report: DrainEnd, effects: &mut Effects) {
         self.ended = true;
         let Forced { killed, given_up } = self.forced.unwrap_or_default();
-        DrainEnd { killed, given_up, ..report }
+        let report = DrainEnd { killed, given_up, ..report };
+        if report.is_empty() {
+            effects.note(Event::Drained);
+        }
+        effects.emit(Output::Drained(report));
     }
 
     /// Whether the requests that wait for a service are still served, here if need be.

@@ -4,24 +4,19 @@ use crate::container::Lifecycle;
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::node::membership::drain::{AtDeadline, Drain, OpenWork, Way};
+use crate::node::membership::successions::MOST_SUCCESSIONS;
 use crate::node::{Node, Timer};
 use crate::output::{DrainEnd, Event, Output, TrialLapse};
 use crate::time::Micros;
 
 impl Node {
-    pub(in crate::node) fn handle_drain(&mut self, deadline_us: Micros, force: bool) {
-        if !self.drain.ends_process() {
-            self.drain_to(deadline_us, Way::Drain { force }, force);
-        }
-    }
-
     /// Containers that have begun to retire still end. A drain that has not ended reports what is left.
     pub(in crate::node) fn handle_undrain(&mut self) {
         if !self.drain.is_active() || self.drain.ends_process() {
             return;
         }
         if self.drain.deadline().is_some() {
-            self.end_drain(self.drain.left(self.open_work()));
+            self.drain.end(self.drain.left(self.open_work()), &mut self.env.effects);
         }
         self.drain = Drain::default();
         self.review_streams();
@@ -46,7 +41,11 @@ impl Node {
         if force {
             self.end_successions();
         } else {
-            self.plan_successors(deadline_us);
+            self.successions = self.successions.planned(deadline_us, self.starts());
+            for number in self.successions.in_order_of_need(self.costs()).into_iter().skip(MOST_SUCCESSIONS) {
+                self.end_succession(number);
+            }
+            self.successors_due();
         }
         self.timers.arm(deadline, Timer::Drain);
         self.review_streams();
@@ -57,7 +56,7 @@ impl Node {
     fn turn_work_away(&mut self) {
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
             self.refuse_unpromised(&name);
-            if !self.serves_peers_in_drain(&name) {
+            if !self.drain.serves_peers(&name, &self.actions, &self.successions) {
                 self.deny_all_waiting(&name, self.drain.denial());
             }
             // Ends the action before the step does, unless something promised waits for it.
@@ -65,21 +64,12 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn serves_peers_in_drain(&self, name: &ActionId) -> bool {
-        self.awaits_successors(name) || self.drain.serves_on(name, &self.actions)
-    }
-
-    /// Whether slow work holds a restart up, so that services still take new requests.
-    pub fn holds_restart_up(&self) -> bool {
-        self.drain.holds_restart_up()
-    }
-
     pub(in crate::node) fn refuse_unpromised(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         for id in action.queued() {
             if !self.drain.finishes(id, &self.backlog, self.copies()) {
                 let refusal = self.drain.refusal(id, &self.backlog);
-                self.refuse(id, refusal);
+                self.queueing().refuse(id, refusal);
             }
         }
     }
@@ -90,7 +80,7 @@ impl Node {
         if !self.drains(name) {
             return;
         }
-        if !self.awaits_successors(name) {
+        if !self.successions.has_any_of(name, &self.actions) {
             self.drop_claims_of(name);
         }
         let Some(action) = self.actions.get(name) else { return };
@@ -105,7 +95,7 @@ impl Node {
             self.retire_or_keep(number);
         }
         for key in held {
-            self.release_held(&key.owner, key.fence);
+            self.holder().release(&key.owner, key.fence);
         }
     }
 
@@ -124,9 +114,10 @@ impl Node {
             }
             Some(AtDeadline::KillAndReport) => {
                 self.kill();
-                self.end_drain(DrainEnd { at_peers: self.requests.bodies().count() as u32, ..DrainEnd::default() });
+                let at_peers = self.requests.bodies().count() as u32;
+                self.drain.end(DrainEnd { at_peers, ..DrainEnd::default() }, &mut self.env.effects);
             }
-            Some(AtDeadline::Report) => self.end_drain(self.drain.left(self.open_work())),
+            Some(AtDeadline::Report) => self.drain.end(self.drain.left(self.open_work()), &mut self.env.effects),
         }
     }
 
@@ -149,7 +140,7 @@ impl Node {
             && self.successions.is_empty()
             && let Some(report) = self.drain.outcome(self.open_work())
         {
-            self.end_drain(report);
+            self.drain.end(report, &mut self.env.effects);
         }
     }
 
@@ -174,23 +165,6 @@ impl Node {
             }
         }
         self.retire(number);
-    }
-
-    /// Containers that stay for the next life of this node: nothing runs in them.
-    pub fn handed_over(&self) -> Vec<u64> {
-        self.pool
-            .iter()
-            .filter(|(_, container)| self.drain.is_handed_over(container))
-            .map(|(number, _)| number)
-            .collect()
-    }
-
-    fn end_drain(&mut self, report: DrainEnd) {
-        let report = self.drain.end(report);
-        if report.is_empty() {
-            self.note(Event::Drained);
-        }
-        self.emit(Output::Drained(report));
     }
 
     fn close_services_if_due(&mut self) {

@@ -1,23 +1,14 @@
 //! Which roles follow the verdicts of [`crate::fitness`]. They are hints, and replace no vote and no permit's expiry.
 
-use crate::fitness::{Ailment, Fitness, Health, Heard, Probe, Route, Verdicts};
+use crate::fitness::{Ailment, Fitness, Heard, Route};
 use crate::history::Fact;
-use crate::ids::{ActionId, Epoch, NodeId, RequestId};
+use crate::ids::{ActionId, NodeId, RequestId};
 use crate::node::Node;
 use crate::node::leases::reserve::Ask;
 use crate::output::{Denial, Output};
 use crate::parts::requests::OutRequest;
-use crate::time::Micros;
 
 impl Node {
-    pub fn verdicts(&self) -> &Verdicts {
-        self.fitness.verdicts()
-    }
-
-    pub fn probe_period_us(&self) -> Micros {
-        self.cfg().probe_period_us()
-    }
-
     pub(in crate::node) fn handle_period(&mut self) {
         let doubted = self.fitness.doubted();
         for (peer, ailments) in &self.fitness.verdicts().ailments {
@@ -25,7 +16,7 @@ impl Node {
                 self.peers.note_starved(peer, self.now);
             }
         }
-        let (probes, checks) = self.with_heard(Fitness::begin_period);
+        let (probes, checks) = self.fitness.begin_period(Heard { own: &self.id, peers: &self.peers.heard() });
         for probe in probes {
             if let Some(epoch) = self.peers.get(&probe.to).map(|peer| peer.epoch) {
                 let is_large = doubted.contains(&probe.to);
@@ -40,16 +31,9 @@ impl Node {
         self.follow_fitness();
     }
 
-    pub(in crate::node) fn on_probe_answer(&mut self, probe: &Probe, epoch: Epoch) {
-        if self.peers.is_heard(&probe.to, epoch) {
-            self.change_fitness(|fitness| fitness.on_answer(probe));
-        }
-    }
-
     /// The link has broken under a request to a service. The next ones go to another container, which may have to start.
     pub(in crate::node) fn on_link_broken(&mut self, request: &RequestId) {
-        let Some(OutRequest::Run(run)) = self.requests.get(request.number).filter(|_| request.epoch == self.epoch)
-        else {
+        let Some(OutRequest::Run(run)) = self.requests.get(request.number) else {
             return;
         };
         let owner = run.send.to.clone();
@@ -59,26 +43,7 @@ impl Node {
         self.actions.change(&name, |action| action.backoff.extend(asks.map(|ask| ((owner.clone(), ask), until))));
         let held = self.actions.get(&name).into_iter().flat_map(|action| action.held.iter());
         for key in Vec::from_iter(held.filter(|key| key.owner == owner).cloned()) {
-            self.release_held(&owner, key.fence);
-        }
-    }
-
-    pub(in crate::node) fn on_health(&mut self, peer: &NodeId, epoch: Epoch, health: Health) {
-        if self.peers.is_heard(peer, epoch) {
-            self.change_fitness(|fitness| fitness.on_report(peer, health));
-        }
-    }
-
-    pub(in crate::node) fn on_unheard(&mut self, peer: NodeId, hears: usize) {
-        if peer != self.id && self.peers.get(&peer).is_none_or(|known| !known.is_heard) {
-            self.change_fitness(|fitness| fitness.on_unheard(peer, hears));
-        }
-    }
-
-    /// A host that never had the runtime is not sick.
-    pub(in crate::node) fn handle_runtime(&mut self, label: &'static str, works: bool) {
-        if self.profile().has(label) {
-            self.change_fitness(|fitness| fitness.on_runtime(label, works));
+            self.holder().release(&owner, key.fence);
         }
     }
 
@@ -91,7 +56,7 @@ impl Node {
         if self.fitness.is_calm() {
             return;
         }
-        let Some(before) = self.with_heard(Fitness::judge) else { return };
+        let Some(before) = self.fitness.judge(Heard { own: &self.id, peers: &self.peers.heard() }) else { return };
         let now = self.verdicts().clone();
         if before.routes != now.routes {
             for peer in before.routes.keys().chain(now.routes.keys()) {
@@ -127,7 +92,7 @@ impl Node {
         let spec = action.spec.clone();
         let held =
             Vec::from_iter(action.held.iter().filter(|key| self.hosts().shuns_containers(&key.owner, &spec)).cloned());
-        held.iter().for_each(|key| self.release_held(&key.owner, key.fence));
+        held.iter().for_each(|key| self.holder().release(&key.owner, key.fence));
         // Its permits go to nodes whose containers the mesh will use.
         if self.hosts().shuns_containers(&self.id, &spec) && self.quotas.is_limited(&spec) {
             self.revoke_all(name, |_| true);
@@ -135,10 +100,5 @@ impl Node {
         }
         self.copies_changed(name);
         self.touch(name);
-    }
-
-    fn with_heard<T>(&mut self, with: impl FnOnce(&mut Fitness, Heard<'_>) -> T) -> T {
-        let peers = Vec::from_iter(self.peers.iter().filter(|(_, peer)| peer.is_heard).map(|(name, _)| name.clone()));
-        with(&mut self.fitness, Heard { own: &self.id, peers: &peers })
     }
 }

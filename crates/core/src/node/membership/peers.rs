@@ -7,25 +7,11 @@ use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::node::Node;
+use crate::node::placement::home::is_first_start_spare;
 use crate::output::{Advert, Event, Fit, LocalData, Room};
 use crate::parts::peer_view::{Replaced, Up};
 
 impl Node {
-    /// The adverts that this node has of a peer; none unless it takes that epoch for live.
-    pub fn view_of(&self, name: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
-        self.peers.is_heard(name, epoch).then(|| self.peers.adverts_of(name))
-    }
-
-    /// A page of a peer's list as this node has it.
-    pub fn page_of(&self, name: &NodeId, page: usize) -> &[ActionHash] {
-        self.peers.page(name, page)
-    }
-
-    /// How many adverts this node has of all peers.
-    pub fn gossiped_adverts(&self) -> usize {
-        self.peers.advert_count()
-    }
-
     pub(in crate::node) fn on_peer_up(&mut self, name: NodeId, epoch: Epoch) {
         if name == self.id {
             return;
@@ -51,7 +37,7 @@ impl Node {
             Up::Restarted => {
                 self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
-                self.void_held_of(&name, epoch);
+                self.holder().void_earlier(&name, epoch);
                 self.env.absences.note_restart(&name, &self.peers, &self.actions, self.now, &self.env.cfg);
                 for action in Vec::from_iter(self.actions.keys().cloned()) {
                     if self.backlog.follow_restart(&action, &name, epoch, &mut self.actions) {
@@ -74,7 +60,7 @@ impl Node {
             self.env.absences.note_loss(name, &self.peers, self.now);
         }
         self.forget_containers_of(name);
-        self.inherit_prices(name);
+        self.env.prices.on_peer_down(name, &self.id, &self.peers, &mut self.env.effects);
         self.note(Event::PeerDown { peer: name.clone(), epoch });
         if self.quotas.on_silent(name) {
             self.record(|_| Fact::Suspects { peer: name.clone(), epoch });
@@ -113,7 +99,7 @@ impl Node {
         }
         let fits_now = |needed_mb| before.fit(needed_mb) <= Fit::Busy && room.fit(needed_mb) > before.fit(needed_mb);
         for action in self.actions.with_queue(|action| fits_now(action.spec.memory_mb)) {
-            self.end_backoff(&action, name);
+            self.actions.change(&action, |it| it.end_backoff(name, &mut self.backlog));
             self.touch(&action);
         }
     }
@@ -126,7 +112,7 @@ impl Node {
         for hash in new {
             self.env.evictions.forget(hash);
             if let Some(action) = self.peer_copies_changed(hash) {
-                self.end_backoff(&action, name);
+                self.actions.change(&action, |it| it.end_backoff(name, &mut self.backlog));
                 self.touch(&action);
             }
         }
@@ -174,11 +160,11 @@ impl Node {
             self.retire_duplicates(&action);
         }
         if advert.free_bucket > 0 || advert.paused > 0 {
-            self.end_backoff(&action, &name);
+            self.actions.change(&action, |it| it.end_backoff(&name, &mut self.backlog));
         }
         if has_backlog {
-            if is_first {
-                self.drop_first_start(&action);
+            if is_first && self.actions.get(&action).is_some_and(|it| is_first_start_spare(it, self.copies())) {
+                self.drop_claims_of(&action);
             }
             self.touch(&action);
         }

@@ -8,8 +8,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::config::Config;
 use crate::container::{Cause, Container, Lifecycle};
-use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
+use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, NodeId};
+use crate::node::action::Actions;
 use crate::node::membership::offers::Offers;
 use crate::node::views::{Costs, HostRank, Starts};
 use crate::parts::peer_view::PeerView;
@@ -26,6 +28,8 @@ const IN_USE_US: Micros = 60 * SECOND;
 const EXPENSIVE: u64 = 5;
 /// The most containers that wait for successors. Those in use come first, and then the slowest to start.
 pub(super) const MOST_SUCCESSIONS: usize = 256;
+/// An heir's veto holds for at most this many windows, so that the owner soon learns if the start has failed.
+pub(super) const HOLD_WINDOWS: u64 = 4;
 
 /// The own containers that wait for their successors, by number.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -59,7 +63,7 @@ impl Succession {
 /// The peer that starts a container's successor.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(in crate::node) struct Heir {
-    pub(super) peer: NodeId,
+    pub(in crate::node) peer: NodeId,
     /// How many containers of the action the peer has once the successor is there.
     pub(super) containers: u32,
 }
@@ -85,12 +89,13 @@ pub(in crate::node) struct Predecessors {
 impl Predecessors {
     /// How many containers this node has with that one's successor. Owners that drain together ask for the same number, so
     /// each gets the next that is free.
-    pub(super) fn place(&mut self, container: &ContainerId, asked: u32, now: Time, until: Time) -> u32 {
+    pub(in crate::node) fn place(&mut self, container: &ContainerId, asked: u32, now: Time, cfg: &Config) -> u32 {
         self.by_container.retain(|_, known| now < known.until);
         let least = self.by_container.remove(container).map_or(asked, |known| known.place.max(asked));
         let taken = BTreeSet::from_iter(self.by_container.values().map(|other| other.place));
         let place = (least..u32::MAX).find(|place| !taken.contains(place)).unwrap_or(least);
         if self.by_container.len() < MOST_SUCCESSIONS {
+            let until = now + 2 * HOLD_WINDOWS * cfg.window_us;
             self.by_container.insert(container.clone(), Predecessor { place, until });
         }
         place
@@ -109,6 +114,10 @@ impl Successions {
         self.0.contains_key(&number)
     }
 
+    pub(in crate::node) fn has_any_of(&self, name: &ActionId, actions: &Actions) -> bool {
+        actions.get(name).is_some_and(|action| action.containers.iter().any(|number| self.has(*number)))
+    }
+
     pub(in crate::node) fn len(&self) -> usize {
         self.0.len()
     }
@@ -117,11 +126,11 @@ impl Successions {
         self.0.is_empty()
     }
 
-    pub(super) fn heir(&self, number: u64) -> Option<&Heir> {
+    pub(in crate::node) fn heir(&self, number: u64) -> Option<&Heir> {
         self.0.get(&number)?.heir.as_ref()
     }
 
-    pub(super) fn begin_offer(&mut self, number: u64, now: Time, until: Time) {
+    pub(in crate::node) fn begin_offer(&mut self, number: u64, now: Time, until: Time) {
         self.0.insert(number, Succession::new(false, now, until));
     }
 

@@ -3,39 +3,13 @@
 use crate::container::Cause;
 use crate::ids::{ActionId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
-use crate::node::membership::successions::{Due, MOST_SUCCESSIONS};
+use crate::node::membership::successions::{Due, HOLD_WINDOWS};
 use crate::node::{Node, Timer};
 use crate::output::{Denial, IntentEnd, IntentKind};
 use crate::policy::{Veto, VetoReason};
-use crate::time::{Micros, Time};
-
-/// An heir's veto holds for at most this many windows, so that the owner soon learns if the start has failed.
-const HOLD_WINDOWS: u64 = 4;
+use crate::time::Micros;
 
 impl Node {
-    /// Whether a container serves until its successor is warm, and the peer that starts it, once one is chosen.
-    pub fn awaited_successor(&self, number: u64) -> Option<Option<&NodeId>> {
-        self.successions.has(number).then(|| self.successions.heir(number).map(|heir| &heir.peer))
-    }
-
-    pub(in crate::node) fn awaits_successors(&self, name: &ActionId) -> bool {
-        self.actions.get(name).is_some_and(|action| action.containers.iter().any(|n| self.successions.has(*n)))
-    }
-
-    pub(in crate::node) fn plan_successors(&mut self, deadline_us: Micros) {
-        self.successions = self.successions.planned(deadline_us, self.starts());
-        for number in self.successions.in_order_of_need(self.costs()).into_iter().skip(MOST_SUCCESSIONS) {
-            self.end_succession(number);
-        }
-        self.successors_due();
-    }
-
-    pub(in crate::node) fn begin_offer(&mut self, number: u64, until: Time) {
-        self.successions.begin_offer(number, self.now, until);
-        self.timers.disarm_all(&Timer::Successors);
-        self.successors_due();
-    }
-
     /// Ends the rounds of a container's offer, if it has one. A successor that is starting still comes.
     pub(in crate::node) fn end_offer(&mut self, number: u64) {
         if !self.drain.is_active() && self.successions.has(number) {
@@ -69,22 +43,13 @@ impl Node {
             self.successions.note_veto(number, self.now + hold_us);
             self.end_round(number, IntentEnd::Vetoed { by }, |_, _| {});
         } else if self.successions.note_silence(number, hash, &self.peers) {
-            self.note_offer_accepted(number);
+            self.actions.change(&self.pool[number].action, |it| it.moves.note_accepted(number));
             let stays = !self.drain.is_active() && !on(Mutation::OfferCommits);
             self.end_round(number, if stays { IntentEnd::Replaced } else { IntentEnd::Committed }, |_, _| {});
             self.end_succession(number);
         } else {
             self.overtake_intent(number);
         }
-    }
-
-    /// The heir's side of a drain.
-    pub(in crate::node) fn start_successor(&mut self, name: &ActionId, asked: u32, intent: &IntentId) {
-        let now = self.now;
-        let window_us = self.cfg().window_us;
-        let Some(action) = self.actions.get_mut(name) else { return };
-        let containers = action.predecessors.place(&intent.container, asked, now, now + 2 * HOLD_WINDOWS * window_us);
-        self.start_and_veto(name, containers, intent);
     }
 
     /// Starts the successor, and vetoes the round unless that is ready or has failed.
@@ -122,14 +87,14 @@ impl Node {
     }
 
     /// If the node still drains, the container retires before the step ends.
-    fn end_succession(&mut self, number: u64) {
+    pub(super) fn end_succession(&mut self, number: u64) {
         self.successions.remove(number);
         let Some(container) = self.pool.get(number) else { return };
         let name = container.action.clone();
         if container.asks_heir() {
             self.overtake_intent(number);
         }
-        if self.drain.is_active() && !self.awaits_successors(&name) {
+        if self.drain.is_active() && !self.successions.has_any_of(&name, &self.actions) {
             self.deny_all_waiting(&name, Denial::Draining);
         }
         self.arm_idle(number);

@@ -13,7 +13,7 @@ use crate::pressure::Pressure;
 use crate::time::{Micros, SECOND, Time};
 
 /// The time that calls must lose beyond one start. It stands for the memory of the new copy.
-const COPY_US: Micros = 2 * SECOND;
+pub(in crate::node) const COPY_US: Micros = 2 * SECOND;
 /// A start that a peer was asked for is remembered for this many times the action's start time.
 const STARTS_REMEMBERED: u64 = 4;
 
@@ -64,18 +64,14 @@ impl Node {
         self.learn_spec(spec);
         match message.succeeds {
             Some(intent) if message.is_offer => self.on_offer(&message.action, &intent),
-            Some(intent) => self.start_successor(&message.action, message.containers, &intent),
+            Some(intent) => {
+                let Some(action) = self.actions.get_mut(&message.action) else { return };
+                let containers =
+                    action.predecessors.place(&intent.container, message.containers, self.now, &self.env.cfg);
+                self.start_and_veto(&message.action, containers, &intent);
+            }
             None if self.actions.get(&message.action).is_some_and(|action| self.copies().lacks_processors(action)) => {}
             None => self.want_containers(&message.action, message.containers),
-        }
-    }
-
-    /// Runs on leases have lost that much time on their links.
-    pub(in crate::node) fn note_transit(&mut self, name: &ActionId, lost_us: Micros) {
-        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| lost_us > self.starts().own_copy_us(action))
-        {
-            self.env.estimates.forget_losses(name);
-            self.want_containers(name, 1);
         }
     }
 }

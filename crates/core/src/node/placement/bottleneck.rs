@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use crate::container::Container;
 use crate::ids::ActionId;
+use crate::node::Action;
 use crate::node::views::{Copies, Costs};
-use crate::node::{Action, Node};
 use crate::time::{Micros, SECOND, Time};
 
 /// The runs that are judged together.
@@ -60,27 +61,6 @@ struct Retry {
     after_us: Micros,
 }
 
-impl Node {
-    /// Of the actions that have running containers here.
-    pub fn bottlenecks(&self) -> Vec<(ActionId, Bottleneck)> {
-        let names = BTreeSet::from_iter(self.pool.active().map(|(_, container)| &container.action));
-        names.into_iter().filter_map(|name| Some((name.clone(), bottleneck(name, self.copies())?))).collect()
-    }
-
-    /// An own run has taken so long, without its wait inside the container.
-    pub(in crate::node) fn sample_throughput(&mut self, name: &ActionId, work_us: Micros) {
-        let now = self.now;
-        let Some(action) = self.actions.get(name).filter(|action| action.throughput.0.is_current(now)) else { return };
-        // That run's own container counts too.
-        let own =
-            action.current(&self.pool).filter(|(_, c)| c.takes_work() && (!c.unused() || c.pace.0.ended_at == now));
-        let containers =
-            self.copies().owners(action).map(|(_, advert)| advert.warm).fold(own.count() as u32, u32::saturating_add);
-        self.actions
-            .change(name, |action| action.throughput.0.add(work_us, containers.clamp(1, u16::MAX.into()).into(), now));
-    }
-}
-
 impl Bottleneck {
     pub fn name(self) -> &'static str {
         match self {
@@ -98,11 +78,11 @@ impl Throughput {
         self.waited_at = Some(now);
     }
 
-    fn is_current(&self, now: Time) -> bool {
+    pub(in crate::node) fn is_current(&self, now: Time) -> bool {
         self.waited_at.is_some_and(|at| now.since(at) < FORGETS_US)
     }
 
-    fn add(&mut self, work_us: Micros, containers: u64, now: Time) {
+    pub(in crate::node) fn add(&mut self, work_us: Micros, containers: u64, now: Time) {
         if 100 * containers.max(self.level) > SAME_PERCENT * containers.min(self.level) + 100 {
             self.level = containers;
             self.level_since = now;
@@ -172,10 +152,28 @@ impl Action {
     }
 }
 
-fn bottleneck(name: &ActionId, copies: Copies<'_>) -> Option<Bottleneck> {
-    let action = copies.actions.get(name)?;
-    if copies.lacks_processors(action) {
-        return Some(Bottleneck::Processors);
+impl Copies<'_> {
+    /// Of the actions that have running containers here.
+    pub fn bottlenecks(&self) -> Vec<(ActionId, Bottleneck)> {
+        let names = BTreeSet::from_iter(self.pool.active().map(|(_, container)| &container.action));
+        names.into_iter().filter_map(|name| Some((name.clone(), self.bottleneck(self.actions.get(name)?)?))).collect()
     }
-    copies.lowest_cap(action).map(|_| Bottleneck::Shared)
+
+    fn bottleneck(&self, action: &Action) -> Option<Bottleneck> {
+        if self.lacks_processors(action) {
+            return Some(Bottleneck::Processors);
+        }
+        self.lowest_cap(action).map(|_| Bottleneck::Shared)
+    }
+
+    /// The containers in the mesh that work on the action's runs, including the one whose run has just ended.
+    pub(in crate::node) fn working(&self, action: &Action) -> u64 {
+        let is_working = |c: &Container| c.takes_work() && (!c.unused() || c.pace.0.ended_at == self.now);
+        let own = action.current(self.pool).filter(|(_, container)| is_working(container)).count() as u32;
+        self.owners(action)
+            .map(|(_, advert)| advert.warm)
+            .fold(own, u32::saturating_add)
+            .clamp(1, u16::MAX.into())
+            .into()
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::ids::{ActionId, ActionSpec};
 use crate::node::placement::ahead::better_host;
+use crate::node::views::Costs;
 use crate::node::{Node, Timer};
 use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
@@ -57,12 +58,6 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn handle_step(&mut self, after: &ActionId, next: Arc<ActionSpec>) {
-        let quoted = || Some(self.env.prices.get(after.price_key())?.run_us);
-        let in_us = self.env.estimates.service(after).or_else(quoted).unwrap_or(0);
-        self.handle_expected(next, in_us.min(FORECAST_US), VetoReason::Sequence);
-    }
-
     pub(in crate::node) fn follow_forecast(&mut self, name: &ActionId) {
         let now = self.now;
         let Some(action) = self.actions.get_mut(name) else { return };
@@ -95,4 +90,10 @@ impl Node {
 /// How long before a call its container is started.
 fn lead_us(start_us: Micros) -> Micros {
     start_us + start_us.min(start_us / 4 + SECOND) + SECOND
+}
+
+/// How soon a sequence's next step comes, once this one has begun.
+pub(in crate::node) fn step_in_us(after: &ActionId, costs: Costs<'_>) -> Micros {
+    let quoted = || Some(costs.prices.get(after.price_key())?.run_us);
+    costs.estimates.service(after).or_else(quoted).unwrap_or(0).min(FORECAST_US)
 }

@@ -1,13 +1,14 @@
 //! Prevents herds of cold starts. Gossip is slower than a start, so a node tells an action's *home* before it starts
 //! what may be the first container. The home knows who else is starting one. Its advice is only a hint.
 
-use crate::ids::{ActionHash, ActionId};
+use crate::ids::ActionId;
 use crate::input::Advice;
 use crate::message::Notice;
 use crate::node::leases::reserve::Lead;
-use crate::node::views::overdue_after;
-use crate::node::{Node, Timer};
+use crate::node::views::{Copies, overdue_after};
+use crate::node::{Action, Node, Timer};
 use crate::output::{Advert, Event, Output};
+use crate::parts::start_notices::StartNotices;
 use crate::time::{MS, Micros, SECOND, Time};
 
 /// The shortest wait for a home's advice.
@@ -41,7 +42,7 @@ impl Node {
         } else {
             here || self.copies().owners(action).any(|(_, advert)| advert.has_copy())
         };
-        if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
+        if known || self.peers.live_count() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);
         } else if action.home != HomeStep::Unasked {
             return false;
@@ -52,7 +53,7 @@ impl Node {
         let home = self.hosts().home_of(hash);
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
-            self.follow(name, advice);
+            self.follow_advice(name, advice);
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
             let half_us = if self.costs().is_priced(action) { start_us / 2 } else { Micros::MAX };
@@ -64,41 +65,15 @@ impl Node {
         true
     }
 
-    /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.
-    /// The ladder chooses again, unless others count on that start, or the backlog needs both.
-    pub(in crate::node) fn drop_first_start(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| action.claims.count() > 0) else { return };
-        let is_promised = !action.waiting.is_empty() || action.lacks_warmth(&self.pool, self.now);
-        if action.containers.is_empty() && !is_promised && self.copies().peer_will_do(action) {
-            self.drop_claims_of(name);
-        }
-    }
-
-    pub(in crate::node) fn on_notice(&mut self, notice: Notice) {
-        let to = notice.from.clone();
-        let hash = notice.hash;
-        let start_us = notice.start_us;
-        let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
-        self.emit(Output::AnswerNotice { to, hash, advice });
-    }
-
-    pub(in crate::node) fn on_advice(&mut self, hash: ActionHash, advice: Advice) {
-        if let Some(action) =
-            self.actions.with_hash(hash).filter(|action| matches!(action.home, HomeStep::Asked { .. }))
-        {
-            self.follow(&action.spec.action.clone(), advice);
-        }
-    }
-
     pub(in crate::node) fn home_silent(&mut self, name: &ActionId) {
         match self.actions.get(name).map(|action| action.home) {
-            Some(HomeStep::Asked { until }) if until <= self.now => self.follow(name, Advice::Start),
+            Some(HomeStep::Asked { until }) if until <= self.now => self.follow_advice(name, Advice::Start),
             Some(HomeStep::Cleared { until }) if until <= self.now => self.set_home(name, HomeStep::Unasked),
             _ => {}
         }
     }
 
-    fn follow(&mut self, name: &ActionId, advice: Advice) {
+    pub(in crate::node) fn follow_advice(&mut self, name: &ActionId, advice: Advice) {
         if let Advice::ReserveAt { peer, .. } = &advice {
             self.note(Event::HomeSaidReserve { action: name.clone(), at: peer.clone() });
         }
@@ -126,6 +101,22 @@ impl Node {
     }
 }
 
+impl StartNotices {
+    /// Answers a peer that has this node as the action's home.
+    pub(in crate::node) fn on_notice(&mut self, notice: Notice, now: Time) -> Output {
+        let Notice { hash, start_us, .. } = notice;
+        let to = notice.from.clone();
+        Output::AnswerNotice { to, hash, advice: self.advise(notice, notice_lasts_us(start_us), now) }
+    }
+}
+
 fn notice_lasts_us(start_us: Micros) -> Micros {
     overdue_after(start_us).min(LONGEST_NOTICE_US)
+}
+
+/// A peer has got the action's first container. Returns whether a start that still waits here should be dropped, so that the
+/// ladder chooses again. It stays if others count on it, or the backlog needs both.
+pub(in crate::node) fn is_first_start_spare(action: &Action, copies: Copies<'_>) -> bool {
+    let is_promised = !action.waiting.is_empty() || action.lacks_warmth(copies.pool, copies.now);
+    action.claims.count() > 0 && action.containers.is_empty() && !is_promised && copies.peer_will_do(action)
 }

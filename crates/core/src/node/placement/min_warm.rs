@@ -3,7 +3,9 @@
 
 use crate::config::Config;
 use crate::ids::ActionId;
+use crate::node::services::workers::{missing_workers, wait_for_turn_us};
 use crate::node::{Action, Node, Timer};
+use crate::parts::pool::ContainerPool;
 use crate::parts::warming::Place;
 use crate::time::{Micros, SECOND, Time};
 
@@ -15,7 +17,7 @@ const MAX_BACKOFF_US: Micros = 60 * SECOND;
 pub(in crate::node) struct Warmth {
     pub(in crate::node) share: u32,
     backoff: Option<Backoff>,
-    is_armed: bool,
+    pub(in crate::node) is_armed: bool,
     asked: Option<Wanted>,
     /// How many instances of a worker the mesh lacks, and since when.
     missing: Option<(u32, Time)>,
@@ -81,19 +83,9 @@ impl Node {
             let fitting = self.env.cfg.memory_mb / action.spec.memory_mb.max(1);
             action.warmth.ask(u64::from(containers).min(fitting) as u32, self.now, &self.env.cfg);
         }
-        self.note_wanted(name);
+        self.actions.change(name, |action| action.note_wanted(&self.pool, self.now));
         self.keep_warm(name);
         self.touch(name);
-    }
-
-    /// Ends the request for containers once they all exist.
-    pub(in crate::node) fn note_wanted(&mut self, name: &ActionId) {
-        let now = self.now;
-        let is_met =
-            |action: &Action| (1..=action.staying(&self.pool).count() as u32).contains(&action.warmth.asked(now));
-        if self.actions.get(name).is_some_and(is_met) {
-            self.actions.change(name, |action| action.warmth.asked = Some(Wanted { containers: 0, until: now }));
-        }
     }
 
     pub(in crate::node) fn share_out_warmth(&mut self, name: &ActionId) {
@@ -101,7 +93,12 @@ impl Node {
         let share = if action.trial.is_some() {
             1
         } else if action.spec.constraints.workload.stays_on() {
-            self.share_of_workers(name)
+            // This node keeps the workers that it has, and one more when its turn has come.
+            let own = action.staying(&self.pool).count() as u32;
+            let missing = missing_workers(action, self.copies());
+            let wait_us = (missing > 0).then(|| wait_for_turn_us(action, missing, self.starts())).flatten();
+            let since = self.actions.get_mut(name).map_or(self.now, |it| it.warmth.note_missing(missing, self.now));
+            own + u32::from(wait_us.is_some_and(|us| self.now.since(since) >= us))
         } else {
             let shares = self.hosts().warm_shares(action, true);
             shares.iter().find(|(node, _)| **node == self.id).map_or(0, |(_, share)| *share)
@@ -144,12 +141,8 @@ impl Node {
             if is_overdue && self.actions.calls_waiting(name) == 0 {
                 self.drop_claims_of(name);
             }
-            if is_overdue
-                || !self
-                    .actions
-                    .get(name)
-                    .is_some_and(|a| self.starts().is_claiming(a) && a.lacks_warmth(&self.pool, self.now))
-            {
+            let is_busy = |it: &Action| self.starts().is_claiming(it) && it.lacks_warmth(&self.pool, self.now);
+            if is_overdue || !self.actions.get(name).is_some_and(is_busy) {
                 self.pass_place_on(name);
             }
         }
@@ -164,9 +157,13 @@ impl Node {
             self.touch(&next);
         }
     }
+}
 
-    pub(in crate::node) fn keep_warm_due(&mut self, name: &ActionId) {
-        self.actions.change(name, |action| action.warmth.is_armed = false);
-        self.touch(name);
+impl Action {
+    /// Ends the request for containers once they all exist.
+    pub(in crate::node) fn note_wanted(&mut self, pool: &ContainerPool, now: Time) {
+        if (1..=self.staying(pool).count() as u32).contains(&self.warmth.asked(now)) {
+            self.warmth.asked = Some(Wanted { containers: 0, until: now });
+        }
     }
 }

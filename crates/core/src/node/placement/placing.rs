@@ -3,28 +3,14 @@
 use std::sync::Arc;
 
 use crate::container::Container;
-use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
-use crate::node::calls::causes::hopeless;
+use crate::ids::{ActionId, Epoch, NodeId};
 use crate::node::pool::permits::victim_of_limit;
 use crate::node::{Action, Node};
 use crate::output::{Denial, IntentKind};
-use crate::placement::{Profile, Wishes};
+use crate::placement::Profile;
 use crate::quota::{Amount, least_idle_us};
 
 impl Node {
-    pub fn profile(&self) -> &Profile {
-        &self.env.profile
-    }
-
-    /// The profiles of this node and of the live peers. A peer has none until gossip has brought it.
-    pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
-        self.hosts().profiles()
-    }
-
-    pub fn wishes<'a>(&'a self, spec: &'a ActionSpec) -> Wishes<'a> {
-        self.hosts().wishes(spec)
-    }
-
     pub(in crate::node) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
         if self.peers.on_profile(name, epoch, profile) {
             if !self.verdicts().lost.contains(name) {
@@ -53,33 +39,23 @@ impl Node {
         self.touch(name);
     }
 
-    /// Whether a call of the action would be refused at once.
-    pub fn is_hopeless(&self, spec: &Arc<ActionSpec>) -> bool {
-        hopeless(&Action::new(spec.clone(), spec.action_hash()), self.copies()).is_some()
-    }
-
     /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.
     pub(in crate::node) fn serve_outside_share(&mut self) {
-        let is_outside = |node: &Node, name: &ActionId| node.open_mb(name).is_some();
         loop {
             let starves = |name| self.actions.get(name).is_some_and(|action| self.starts().starves(action));
             let line = self.claims.outside_share().iter().enumerate();
             let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
                 return;
             };
-            let claimed_mb = self
-                .claims
-                .queued()
-                .iter()
-                .filter(|c| c.grows.is_none() && is_outside(self, &c.action))
-                .map(|c| c.memory_mb)
-                .sum();
-            let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
+            let open_mb = |name: &ActionId| self.hosts().open_mb(name, &self.actions);
+            let is_outside = |container: &Container| open_mb(&container.action).is_some();
+            let queued = self.claims.queued().iter().filter(|c| c.grows.is_none() && open_mb(&c.action).is_some());
+            let claimed_mb = queued.map(|claim| claim.memory_mb).sum();
+            let running = self.pool.active().filter(|(_, container)| is_outside(container));
             let used = running
                 .map(|(_, c)| c.amount_freed_by(IntentKind::Pause, self.now))
                 .fold(Amount::in_use(claimed_mb), Amount::plus);
-            let short_mb =
-                (used.held + claim.memory_mb).saturating_sub(self.open_mb(&claim.action).unwrap_or(u64::MAX));
+            let short_mb = (used.held + claim.memory_mb).saturating_sub(open_mb(&claim.action).unwrap_or(u64::MAX));
             if short_mb == 0 {
                 let claim = self.claims.take_outside_share(at);
                 self.queue_claim(claim);
@@ -88,19 +64,10 @@ impl Node {
             if short_mb > used.leaving {
                 let least_idle_us = least_idle_us(starves(&claim.action), self.now.since(claim.asked_at), self.cfg());
                 let least_idle_us = least_idle_us.max((short_mb <= used.held - used.kept).into());
-                let victim = victim_of_limit(
-                    IntentKind::Pause,
-                    |container: &Container| is_outside(self, &container.action),
-                    self.memory(),
-                );
+                let victim = victim_of_limit(IntentKind::Pause, is_outside, self.memory());
                 self.give_way(victim, IntentKind::Pause, least_idle_us);
             }
             return self.arm_claims(self.now + self.cfg().decide_interval_us);
         }
-    }
-
-    pub(in crate::node) fn open_mb(&self, name: &ActionId) -> Option<u64> {
-        self.profile().dedication.as_ref()?;
-        self.profile().open_mb(self.wishes(&self.actions.get(name)?.spec))
     }
 }

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::ids::ActionId;
-use crate::node::placement::ahead::better_host;
+use crate::node::placement::ahead::{BetterHost, better_host};
+use crate::node::views::Starts;
 use crate::node::{Action, Node};
 use crate::parts::pool::ContainerPool;
 use crate::pressure::ProcessorUse;
@@ -14,20 +15,8 @@ use crate::time::{Micros, SECOND};
 const LEAST_MOVED_PERCENT: u32 = 3;
 /// The time until both hosts have measured what a relief did, and have heard of that.
 const SETTLES_US: Micros = 4 * SECOND;
-const MOST_MEASURED: usize = 128;
 
 impl Node {
-    /// The containers whose processor time the next [`ProcessorUse`] should have.
-    pub fn measured_containers(&self) -> Vec<u64> {
-        let loaded =
-            self.pool.active().filter(|(_, container)| container.is_under_load(self.now, &self.env.processors));
-        let others = self
-            .pool
-            .active()
-            .filter(|(_, c)| c.may_work(self.now, self.cfg()) && !c.is_under_load(self.now, &self.env.processors));
-        loaded.take(MOST_MEASURED).chain(others.take(MOST_MEASURED)).map(|(number, _)| number).collect()
-    }
-
     pub(in crate::node) fn handle_processor_use(&mut self, measured: &ProcessorUse) {
         let period_us = self.now.since(self.env.processors.measured_at);
         let mut percents = BTreeMap::from_iter(measured.containers.iter().copied());
@@ -64,33 +53,15 @@ impl Node {
             }
         }
         if self.env.processors.is_less_than_one() {
-            of_actions.keys().for_each(|name| self.spread(name));
+            of_actions.keys().for_each(|name| _ = self.start_at(host_for_turns(name, self.starts()), name));
         }
-        if self.is_saturated() && self.now >= self.env.processors.settled_at {
+        if self.env.processors.is_saturated() && self.now >= self.env.processors.settled_at {
             let mut busiest = Vec::from_iter(of_actions.into_iter().filter(|(_, sum)| *sum >= LEAST_MOVED_PERCENT));
             busiest.sort_by_key(|(_, percent)| *percent);
             while let Some((name, percent)) = busiest.pop()
                 && !self.relieve(&name, percent)
             {}
         }
-    }
-
-    /// Has an idle peer start a container with which those of a strained quota can take turns.
-    fn spread(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.copies().strains_quota(action)) else { return };
-        // Visitors would not follow.
-        let has_sessions = action.current(&self.pool).any(|(_, container)| container.has_sessions(self.now));
-        let is_coming = self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
-            || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
-        if !has_sessions && !is_coming && !self.copies().has_idle_copy(action) {
-            let host =
-                better_host(action, Micros::MAX, self.starts()).filter(|host| self.hosts().is_idle_peer(&host.peer));
-            self.start_at(host, name);
-        }
-    }
-
-    pub fn is_saturated(&self) -> bool {
-        self.env.processors.is_saturated()
     }
 
     /// Returns whether a step was taken.
@@ -124,4 +95,17 @@ impl Action {
     pub(in crate::node) fn processor_percent(&self, pool: &ContainerPool) -> u32 {
         self.staying(pool).map(|(_, container)| container.pace.0.processor_percent).sum()
     }
+}
+
+/// An idle peer that should start a container with which those of a strained quota can take turns.
+fn host_for_turns(name: &ActionId, starts: Starts<'_>) -> Option<BetterHost> {
+    let Starts { now, pool, copies, hosts, .. } = starts;
+    let action = starts.actions.get(name).filter(|action| copies.strains_quota(action))?;
+    // Visitors would not follow.
+    let has_sessions = action.current(pool).any(|(_, container)| container.has_sessions(now));
+    let is_coming = copies.starts_asked(action).any(|(_, starts)| starts > 0) || copies.is_starting_at_peer(action);
+    if has_sessions || is_coming || copies.has_idle_copy(action) {
+        return None;
+    }
+    better_host(action, Micros::MAX, starts).filter(|host| hosts.is_idle_peer(&host.peer))
 }

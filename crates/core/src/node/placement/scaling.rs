@@ -65,7 +65,7 @@ impl Node {
         let is_short = supply.service_us == 0 && containers < self.queues().first_containers(action);
         // Peers in the line can't tell how long the first run is taking.
         if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
-            self.add_sample(action.price_key, Sample::Run(supply.service_us));
+            self.env.prices.add_sample(action.price_key, Sample::Run(supply.service_us), &mut self.env.effects);
         }
         if is_short {
             self.want_containers(name, containers + 1);

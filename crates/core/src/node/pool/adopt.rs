@@ -105,7 +105,7 @@ impl Node {
         let Some((number, _)) = self.pool.of(&action.containers).find(|(_, c)| c.lacks_permit()) else { return };
         let limits = limits.into_iter().filter(|(limit, _)| *limit != Limit::Memory).collect();
         let claim = Claim { limits, ..self.claims.draft(&action.spec, self.now) };
-        self.record_permit(&claim, number, false);
+        claim.record_permit(number, false, &mut self.env.effects);
         self.end_adoption(number, true);
     }
 

@@ -9,11 +9,6 @@ use crate::parts::cells::{CellSteps, STALLED_DIVISOR};
 use crate::time::Micros;
 
 impl Node {
-    /// How many stem cells are ready, and what all are charged.
-    pub fn cells(&self) -> (usize, u64) {
-        (self.cells.ready(), self.cells.charged_mb())
-    }
-
     /// Keeps at least one cell for this action's kind from now on, or `more` than so far.
     pub(in crate::node) fn want_cells(&mut self, spec: &ActionSpec, more: usize) {
         let Some(kind) = spec.cell_kind().filter(|kind| self.cfg().cell_runtimes.contains(&kind.runtime)) else {
@@ -43,12 +38,6 @@ impl Node {
         self.take_cell_steps(steps);
     }
 
-    pub(in crate::node) fn handle_cell_removed(&mut self, number: u64) {
-        self.cells.remove(number);
-        self.env.memory_moved = true;
-        self.take_cell_steps(CellSteps::wake_at(self.now));
-    }
-
     pub(in crate::node) fn cells_due(&mut self) {
         let room_mb = room_for_cells_mb(self.memory());
         let is_engine_busy = starts_containers(self.memory());
@@ -56,7 +45,7 @@ impl Node {
         self.take_cell_steps(steps);
     }
 
-    pub(super) fn take_cell_steps(&mut self, steps: CellSteps) {
+    pub(in crate::node) fn take_cell_steps(&mut self, steps: CellSteps) {
         steps.remove.into_iter().for_each(|cell| self.emit(Output::RemoveCell { cell }));
         if let Some(kind) = steps.start {
             let cell = self.pool.next_number();

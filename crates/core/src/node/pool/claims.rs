@@ -32,7 +32,7 @@ impl Node {
 
     pub(in crate::node) fn add_claim(&mut self, claim: Claim) {
         let name = claim.action.clone();
-        if self.open_mb(&name).is_some() {
+        if self.hosts().open_mb(&name, &self.actions).is_some() {
             self.claims.hold_outside_share(claim);
         } else {
             self.queue_claim(claim);
@@ -86,7 +86,7 @@ impl Node {
         if paused.is_some() {
             self.resume(number);
         }
-        self.record_permit(&claim, number, paused.is_some());
+        claim.record_permit(number, paused.is_some(), &mut self.env.effects);
         self.claims.note_met(claim);
         self.drop_needless_claims();
     }
@@ -133,7 +133,9 @@ impl Node {
             return;
         }
         self.serve_claims();
-        self.offer_turns_of_streams();
+        // Other containers are asked for their turn when a run ends, which a stream may never do, and a worker has none.
+        let endless = self.pool.active().filter(|(_, it)| it.streams() > 0 || it.workload.stays_on());
+        Vec::from_iter(endless.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
         let since = self.now - self.cfg().max_memory_wait_us;
         let holdings = self.memory().holdings();
         let may_begin = self.pool.starting() < self.cfg().parallel_starts;
@@ -161,7 +163,9 @@ impl Node {
                 || !action.held.is_empty()
                 || action.current(&self.pool).any(|(_, container)| serves(container));
             if !hopeful {
-                self.refuse_waiting_since(&name, since);
+                let is_late = |id: &_| self.backlog.get(*id).is_some_and(|it| it.waits_since <= since);
+                let late = action.queue.values().copied().filter(|id| is_late(id) && !self.backlog.is_kept(*id));
+                Vec::from_iter(late).into_iter().for_each(|id| self.refuse_for_lack(id));
             }
         }
     }

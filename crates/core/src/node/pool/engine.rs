@@ -1,11 +1,12 @@
 //! Own containers coming up, pausing and ending, as the engine reports it.
 
-use crate::container::{Container, Lifecycle, OpenIntent};
+use crate::container::{Container, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
 use crate::node::action::Actions;
 use crate::node::deployments::trials::Trial;
+use crate::node::leases::owner::ALL_SLOTS;
 use crate::node::membership::drain::Drain;
 use crate::node::services::healing::is_not_worth_pausing;
 use crate::node::{Node, Timer};
@@ -60,7 +61,7 @@ impl Node {
         self.review_allowance(number);
         self.review_limits(&name);
         self.claims.note_start(cold_us, now);
-        self.note_start_after_eviction(number, cold_us);
+        self.swap.missed_us.0 += self.pool[number].missed_us(cold_us, self.costs());
         self.pool.note_use(number);
         self.pass_trial(&name);
         self.note(Event::ContainerWarm { container: number, action: name.clone(), cold_us });
@@ -126,8 +127,8 @@ impl Node {
     /// Refuses own activations and peers that wait for a container that failed to start. Journaled activations keep
     /// waiting unless `promised_too`.
     fn refuse_all(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
-        self.note_failed_start(name);
-        self.refuse_queue(name, refusal, promised_too);
+        self.queueing().note_failed_start(name);
+        self.queueing().refuse_queue(name, refusal, promised_too);
         self.deny_all_waiting(name, Denial::NoCapacity);
         if let Some(action) = self.actions.get_mut(name) {
             action.starts_failed = 0;
@@ -147,7 +148,7 @@ impl Node {
             container.paused_mb = charge_mb;
             container.pace.0.begin_anew();
             self.charge(number, charge_mb);
-            self.note_if_asleep(number);
+            self.pool[number].note_if_asleep(number, &mut self.env.effects);
             self.measure(number, Some(Sample::Held(charge_mb)));
             self.reassess(number);
             let name = self.pool[number].action.clone();
@@ -179,7 +180,8 @@ impl Node {
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
             self.measure(number, (!reads_swap).then_some(Sample::Resume(took.min(start_us))));
             self.review_limits(&name);
-            self.continue_work(number);
+            self.pool.change(number, |container| container.continue_work(self.now, &self.env.cfg));
+            self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
@@ -244,11 +246,13 @@ impl Node {
         let is_idle = container.runs().is_empty();
         self.close_leased_slots(number);
         if gives_way {
-            self.take_back_idle(number);
+            self.free_slots(number, ALL_SLOTS);
             self.close_window(number);
         }
-        if is_idle {
-            self.became_idle();
+        if is_idle && self.claims.all().next().is_some() {
+            self.env.memory_moved = true;
+        } else if is_idle && let Some((_, rest_us)) = self.watermark() {
+            self.arm_claims(self.now + rest_us);
         }
         self.arm_idle(number);
         self.touch(&name);
@@ -258,22 +262,17 @@ impl Node {
     /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
     /// when its last lease and run have ended.
     pub(in crate::node) fn retire(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number) else { return };
-        match container.state() {
-            Lifecycle::Warm | Lifecycle::Paused => {
-                let name = container.action.clone();
-                self.overtake_intent(number);
-                self.moved(number, Lifecycle::Retiring);
-                self.note(Event::ContainerRetiring { container: number, action: name.clone() });
-                self.recall_all(number);
-                self.review_streams_in(number);
-                self.review_exit(number);
-                self.touch(&name);
-                self.end_if_retired(number);
-            }
-            // The others are looked at again when their engine call ends.
-            _ => {}
-        }
+        // The others are looked at again when their engine call ends.
+        let is_at_rest = |it: &&Container| matches!(it.state(), Lifecycle::Warm | Lifecycle::Paused);
+        let Some(name) = self.pool.get(number).filter(is_at_rest).map(|it| it.action.clone()) else { return };
+        self.overtake_intent(number);
+        self.moved(number, Lifecycle::Retiring);
+        self.note(Event::ContainerRetiring { container: number, action: name.clone() });
+        self.recall_all(number);
+        self.review_streams_in(number);
+        self.review_exit(number);
+        self.touch(&name);
+        self.end_if_retired(number);
     }
 
     /// Like [`Node::retire`], for a container that can't take runs any more. It is not handed over to the next epoch.
@@ -317,7 +316,7 @@ impl Node {
             && !self.is_outdated(number);
         if retired && !stays {
             if self.pool[number].work.0.jobs > 0 {
-                self.note_if_overruled(number);
+                self.pool[number].note_if_overruled(number, self.now, &self.env.cfg, &mut self.env.effects);
             }
             self.begin_removal(number);
         }
@@ -326,9 +325,9 @@ impl Node {
     pub(in crate::node) fn begin_removal(&mut self, number: u64) {
         if self.moved(number, Lifecycle::Removing) {
             let container = &self.pool[number];
+            let action = self.actions.get(&container.action);
             // Data that a program has yet to write is worth a moment above the node's memory.
-            let has_volume =
-                self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
+            let has_volume = action.is_some_and(|it| it.spec.constraints.volume_label.is_some());
             let may_thaw =
                 has_volume || container.stop_timeout_us.is_some() || container.charge_mb >= container.memory_mb;
             let removal = Removal {
@@ -336,8 +335,11 @@ impl Node {
                 may_thaw,
                 cause: end_cause(container, &self.actions, &self.drain),
             };
+            // One hung engine must not keep a permit from all other nodes.
+            if action.is_some_and(|action| self.quotas.is_limited(&action.spec)) {
+                self.timers.arm(self.now + STUCK_CALL_US, Timer::Recount(container.action.clone()));
+            }
             self.emit(Output::RemoveContainer { container: number, removal });
-            self.recount_when_stuck(number);
         }
     }
 
@@ -456,10 +458,8 @@ impl Node {
         if matches!(to, Lifecycle::Retiring | Lifecycle::Removing) {
             self.charge_for_exit(number, to);
         }
-        let now = self.now;
-        let turn_us = self.cfg().turn_us;
         let was_kept_warm = self.memory().is_kept_warm(number);
-        let Some(from) = self.pool.transition(number, to, now, turn_us) else { return false };
+        let Some(from) = self.pool.transition(number, to, self.now, self.env.cfg.turn_us) else { return false };
         let name = self.pool[number].action.clone();
         self.env.memory_moved = true;
         self.record(|_| Fact::Moved { container: number, to });

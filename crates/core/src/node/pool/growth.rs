@@ -60,7 +60,10 @@ impl Node {
             if !self.claims.has_growth() && self.memory().has_room_to_grow(number) {
                 self.grow(number);
             } else if allowance.is_used_up() {
-                self.claim_growth(number);
+                self.claims.queue(Claim::for_growth(number, container, now), now, &mut self.actions);
+                self.note(Event::ContainerStalled { container: number, action: container.action.clone() });
+                self.pool.change(number, |container| container.allowance.stalled_since = Some(now));
+                self.env.memory_moved = true;
             }
         } else if allowance.kept_until.is_none() {
             self.lower_allowance(number);
@@ -109,15 +112,6 @@ impl Node {
         if self.pool.get(number).is_some_and(|c| c.state() == Lifecycle::Warm && c.intent.is_none()) {
             self.open_urgent(number, IntentKind::Pause, Cause::Demand);
         }
-    }
-
-    fn claim_growth(&mut self, number: u64) {
-        let Some(container) = self.pool.get_mut(number) else { return };
-        container.allowance.stalled_since = Some(self.now);
-        let action = container.action.clone();
-        self.claims.queue(Claim::for_growth(number, container, self.now), self.now, &mut self.actions);
-        self.env.memory_moved = true;
-        self.note(Event::ContainerStalled { container: number, action });
     }
 
     /// The charge falls only when the engine has confirmed, since the container may have grown after its last report.

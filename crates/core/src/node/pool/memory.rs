@@ -6,7 +6,6 @@ use crate::container::{Container, Lifecycle, VISIT_US};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::node::{Node, Timer};
-use crate::output::{Output, Room};
 use crate::policy::KeepView;
 use crate::time::{Micros, SECOND, Time};
 
@@ -16,11 +15,6 @@ const IN_USE_PER_REQUEST_US: Micros = 10 * SECOND;
 const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 
 impl Node {
-    /// What peers are told of this node's memory and processors.
-    pub fn room(&self) -> Room {
-        self.memory().room()
-    }
-
     pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
@@ -38,7 +32,7 @@ impl Node {
             is_service: container.is_service(),
         });
         self.pool.add(number, container, &mut self.actions);
-        self.note_wanted(&name);
+        self.actions.change(&name, |action| action.note_wanted(&self.pool, self.now));
         self.recount(&name);
     }
 
@@ -79,12 +73,6 @@ impl Node {
             self.pool.rank(number, self.env.keep.value(&view), loss_us, in_use_until);
         }
         self.recount(&name);
-    }
-
-    pub(in crate::node) fn report_usage(&mut self) {
-        let mut usage = std::mem::take(&mut self.env.usage);
-        self.pool.read_meters(&mut usage, self.now);
-        self.emit(Output::Usage(Box::new(usage)));
     }
 
     /// A copy of the action came or went, here or at a peer. Own paused containers may be spare now, or the last.

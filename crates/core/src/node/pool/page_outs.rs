@@ -55,7 +55,7 @@ impl PageOut {
 
 /// Chooses the pages that the engine moves next.
 #[derive(Debug, Clone, Default)]
-pub(in crate::node) struct Pager {
+pub struct Pager {
     /// As in [`Input::ZswapMeasured`](crate::Input::ZswapMeasured).
     pub(in crate::node) zswap_mb: Option<u64>,
     /// No pages go from zswap to the disk before then.
@@ -63,7 +63,7 @@ pub(in crate::node) struct Pager {
 }
 
 impl Pager {
-    pub(in crate::node) fn next(&self, memory: Memory<'_>) -> Option<(u64, PageOut)> {
+    pub fn next(&self, memory: Memory<'_>) -> Option<(u64, PageOut)> {
         if !memory.is_overfilled() || memory.swap.lacks_writes(memory.now) {
             return None;
         }
@@ -86,7 +86,8 @@ impl Pager {
         Some((number, PageOut::ZswapToDisk))
     }
 
-    fn keeps_starts_compressed(&self, memory: Memory<'_>) -> bool {
+    /// Whether [`PageOut::Headroom`] may soon be due.
+    pub fn keeps_starts_compressed(&self, memory: Memory<'_>) -> bool {
         let memory_mb = memory.cfg.memory_mb;
         memory.is_overfilled()
             && memory.pool.charged_mb() <= COMPRESSED_UP_TO_TIMES * memory_mb
@@ -101,24 +102,11 @@ impl Pager {
 }
 
 impl Node {
-    pub fn is_start_paged_out(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.pages.0.of_start != StartPages::InMemory)
-    }
-
     pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool, blocked_us: Micros) {
         self.env.pager.note_duration(what, blocked_us, self.now);
         let Some(container) = self.pool.get_mut(number) else { return };
         what.note_in(container, has_more);
         self.review_protection();
-    }
-
-    pub fn next_page_out(&self) -> Option<(u64, PageOut)> {
-        self.env.pager.next(self.memory())
-    }
-
-    /// Whether [`PageOut::Headroom`] may soon be due.
-    pub fn keeps_starts_compressed(&self) -> bool {
-        self.env.pager.keeps_starts_compressed(self.memory())
     }
 }
 

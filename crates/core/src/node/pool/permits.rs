@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
+use crate::container::{Cause, Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::node::pool::adopt::need_of_adoption;
@@ -12,6 +12,7 @@ use crate::node::views::{Memory, Usage};
 use crate::node::{Action, Node, Timer};
 use crate::output::{IntentKind, Output};
 use crate::parts::claims::Claim;
+use crate::parts::effects::Effects;
 use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
 use crate::time::{Micros, Time};
 
@@ -84,12 +85,6 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn quotas_due(&mut self) {
-        self.quotas_at.take_if(|at| *at <= self.now);
-        self.quotas.fire_due();
-        self.settle_quotas();
-    }
-
     /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.
     pub(in crate::node) fn recount(&mut self, name: &ActionId) {
         let mut holding = Holding::default();
@@ -112,14 +107,6 @@ impl Node {
             holding.instances = action.spec.constraints.instances;
         }
         self.quotas.hold(name, holding);
-    }
-
-    /// One hung engine must not keep a permit from all other nodes.
-    pub(in crate::node) fn recount_when_stuck(&mut self, number: u64) {
-        let name = &self.pool[number].action;
-        if self.actions.get(name).is_some_and(|action| self.quotas.is_limited(&action.spec)) {
-            self.timers.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
-        }
     }
 
     fn report(&mut self, namespace: &str) {
@@ -157,21 +144,6 @@ impl Node {
             self.permit_adoption(name, limits);
         } else if let Some(action) = self.actions.get(name).filter(|action| self.starts().may_claim(action)) {
             self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });
-        }
-    }
-
-    /// A claim was met with that container.
-    pub(in crate::node) fn record_permit(&mut self, claim: &Claim, container: u64, is_resumed: bool) {
-        for (limit, most) in claim.limits.iter().filter(|(limit, _)| !is_resumed || *limit == Limit::Memory) {
-            self.record(|_| Fact::Counted {
-                container,
-                of: match limit {
-                    Limit::Instances => format!("instances of {}", claim.action),
-                    _ => format!("{} of {}", limit.name(), claim.action.namespace()),
-                },
-                amount: if *limit == Limit::Memory { claim.memory_mb } else { 1 },
-                most: *most,
-            });
         }
     }
 
@@ -279,4 +251,21 @@ pub(in crate::node) fn victim_of_limit(
     let mut idle = paused.clone().filter(|victim| victim.idle_us > 0);
     let spare = idle.clone().find(|victim| !pool[victim.number].has_sessions(now));
     spare.or_else(|| idle.next()).or_else(|| warm.chain(paused).max_by_key(rank))
+}
+
+impl Claim {
+    /// Tells the history which limits count the container with which the claim was met.
+    pub(in crate::node) fn record_permit(&self, container: u64, is_resumed: bool, effects: &mut Effects) {
+        for (limit, most) in self.limits.iter().filter(|(limit, _)| !is_resumed || *limit == Limit::Memory) {
+            effects.record(|| Fact::Counted {
+                container,
+                of: match limit {
+                    Limit::Instances => format!("instances of {}", self.action),
+                    _ => format!("{} of {}", limit.name(), self.action.namespace()),
+                },
+                amount: if *limit == Limit::Memory { self.memory_mb } else { 1 },
+                most: *most,
+            });
+        }
+    }
 }

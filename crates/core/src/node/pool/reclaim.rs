@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use crate::container::Cause;
 use crate::node::Node;
+use crate::node::leases::owner::ALL_SLOTS;
 use crate::node::views::{Pauses, Usage};
 use crate::output::{Event, IntentKind};
 use crate::time::Micros;
@@ -83,7 +84,7 @@ impl Node {
         let next_idle_since = pauses.next_idle_since;
         self.pause_all(pauses, Cause::Memory);
         if let Some(idle_since) = next_idle_since {
-            self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
+            self.arm_claims((idle_since + rest_us).max(self.now + self.cfg().short_window_us()));
         }
         let survey = self.memory().survey();
         let slack_mb = self.pool.slack_mb(self.cfg().memory_mb);
@@ -92,27 +93,18 @@ impl Node {
         }
     }
 
-    /// A container's last run or awaited slot is gone.
-    pub(in crate::node) fn became_idle(&mut self) {
-        if self.claims.all().next().is_some() {
-            self.env.memory_moved = true;
-        } else if let Some((_, rest_us)) = self.watermark() {
-            self.arm_claims(self.now + rest_us);
-        }
-    }
-
     /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
-    fn watermark(&self) -> Option<(u64, Micros)> {
+    pub(super) fn watermark(&self) -> Option<(u64, Micros)> {
         let (watermark_mb, rest_us) = self.claims.watermark(self.cfg().memory_mb, self.now)?;
         if self.drain.is_active() || self.memory().free_mb() >= watermark_mb {
             return None;
         }
-        Some((watermark_mb, rest_us.max(self.short_window_us())))
+        Some((watermark_mb, rest_us.max(self.cfg().short_window_us())))
     }
 
     /// Opens an urgent round in place of a slow one, on a container whose idle leases are taken back first.
     pub(in crate::node) fn open_urgent(&mut self, number: u64, kind: IntentKind, cause: Cause) {
-        self.take_back_idle(number);
+        self.free_slots(number, ALL_SLOTS);
         self.overtake_intent(number);
         let never_pauses = kind == IntentKind::Pause && self.pool.get(number).is_some_and(|c| c.never_pauses);
         self.open_intent(number, if never_pauses { IntentKind::Remove } else { kind }, cause);

@@ -4,14 +4,19 @@
 //! A *sleeper* is a paused container that is mostly in swap. A claim resumes it like any other.
 
 use crate::cause::ColdCause;
+use crate::container::Container;
 use crate::history::Fact;
-use crate::ids::NodeId;
 use crate::node::Node;
+use crate::node::views::{Costs, Memory};
 use crate::output::Event;
-use crate::time::Micros;
+use crate::parts::effects::Effects;
+use crate::parts::swap::StartPages;
+use crate::time::{Micros, SECOND};
 
 /// A smaller container would not be worth a swap.
 pub(super) const LEAST_SLEEPER_MB: u64 = 16;
+/// Paging counts as lasting after this time.
+const LASTING_US: Micros = 20 * SECOND;
 
 /// What a node shows of its swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,24 +33,6 @@ pub struct SleepView {
 }
 
 impl Node {
-    pub fn sleep_view(&self) -> SleepView {
-        SleepView {
-            sleepers: self.pool.paused().filter(|(_, container)| container.is_asleep()).count() as u64,
-            swap_mb: self.pool.swap_mb(),
-            missed_us: self.swap.missed_us.0,
-            lacks_writes: self.swap.lacks_writes(self.now),
-            is_paging: self.keeps_paging(),
-            charged_mb: self.pool.charged_mb(),
-        }
-    }
-
-    /// Whether the containers of this node or of a peer often wait for a page.
-    pub fn is_paging(&self, node: &NodeId) -> bool {
-        let paging =
-            if *node == self.id { Some(self.hosts().paging) } else { self.peers.get(node).map(|it| it.room.paging) };
-        paging.is_some_and(|paging| paging.level > 0)
-    }
-
     pub(in crate::node) fn handle_host_swap_measured(&mut self, size_mb: u64, written_mb: u64, faults: u64) {
         let before_mb = self.swap.room_mb();
         self.swap.update(size_mb, written_mb, self.pool.charged_mb(), &self.env.cfg, self.now);
@@ -60,27 +47,45 @@ impl Node {
         let was_asleep = container.is_asleep();
         self.pool.note_swap(number, swap_mb.min(container.memory_mb), self.now);
         if !was_asleep {
-            self.note_if_asleep(number);
+            self.pool[number].note_if_asleep(number, &mut self.env.effects);
+        }
+    }
+}
+
+impl Memory<'_> {
+    pub fn sleep_view(&self) -> SleepView {
+        SleepView {
+            sleepers: self.pool.paused().filter(|(_, container)| container.is_asleep()).count() as u64,
+            swap_mb: self.pool.swap_mb(),
+            missed_us: self.swap.missed_us.0,
+            lacks_writes: self.swap.lacks_writes(self.now),
+            is_paging: self.keeps_paging(),
+            charged_mb: self.pool.charged_mb(),
         }
     }
 
-    pub(in crate::node) fn note_if_asleep(&mut self, number: u64) {
-        let Some(sleeper) = self.pool.get(number).filter(|container| container.is_asleep()) else { return };
-        let action = sleeper.action.clone();
-        self.record(|_| Fact::PagedOut { container: number });
-        self.note(Event::ContainerAsleep { container: number, action });
+    pub(in crate::node) fn keeps_paging(&self) -> bool {
+        self.swap.paging(self.pool.charged_mb(), self.cfg).level > 0 && self.swap.faulting_us(self.now) >= LASTING_US
     }
 
-    /// A container has started. After an eviction, that says what sleep would have saved.
-    pub(in crate::node) fn note_start_after_eviction(&mut self, number: u64, took_us: Micros) {
-        let container = &self.pool[number];
-        if !matches!(container.start.cause.as_deref(), Some(ColdCause::Evicted { .. })) {
-            return;
+    pub fn is_start_paged_out(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| container.pages.0.of_start != StartPages::InMemory)
+    }
+}
+
+impl Container {
+    pub(in crate::node) fn note_if_asleep(&self, number: u64, effects: &mut Effects) {
+        if self.is_asleep() {
+            effects.record(|| Fact::PagedOut { container: number });
+            effects.note(Event::ContainerAsleep { container: number, action: self.action.clone() });
         }
-        let held_mb = self.env.prices.get(container.action.price_key()).map_or(0, |price| price.held_mb);
-        let wake_us = self.costs().wake_us(held_mb);
-        if held_mb >= LEAST_SLEEPER_MB && 2 * wake_us < took_us {
-            self.swap.missed_us.0 += took_us - wake_us;
-        }
+    }
+
+    /// The time that sleep would have saved, if the container has just started after an eviction.
+    pub(in crate::node) fn missed_us(&self, took_us: Micros, costs: Costs<'_>) -> Micros {
+        let was_evicted = matches!(self.start.cause.as_deref(), Some(ColdCause::Evicted { .. }));
+        let held_mb = costs.prices.get(self.action.price_key()).map_or(0, |price| price.held_mb);
+        let wake_us = costs.wake_us(held_mb);
+        if was_evicted && held_mb >= LEAST_SLEEPER_MB && 2 * wake_us < took_us { took_us - wake_us } else { 0 }
     }
 }

@@ -10,7 +10,7 @@ use crate::output::{Event, Fit, Output, Refusal};
 impl Node {
     /// A service has failed to start at a peer. Refuses the requests that no other node can be expected to serve.
     pub(in crate::node) fn on_start_failed_at_peer(&mut self, name: &ActionId) {
-        self.note_failed_start(name);
+        self.queueing().note_failed_start(name);
         let Some(action) = self.actions.get(name) else { return };
         self.backlog.change_searches(&action.queue, |search| search.failed_starts += 1);
         let has_container =
@@ -21,7 +21,7 @@ impl Node {
         let starters = self.hosts().starters(action).count().min(MOST_STARTERS);
         let has_tried_all = |id: &_| self.backlog.get(*id).is_some_and(|it| it.search.failed_starts >= starters);
         for id in Vec::from_iter(action.queue.values().copied().filter(has_tried_all)) {
-            self.refuse(id, Refusal::InitFailed);
+            self.queueing().refuse(id, Refusal::InitFailed);
         }
     }
 

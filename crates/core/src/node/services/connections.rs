@@ -10,6 +10,7 @@
 //!
 //! A *nap* is a resume for a moment. The longer a container has been silent, the rarer are its naps.
 
+use crate::config::Config;
 use crate::container::{Call, Container, Lifecycle};
 use crate::input::Traffic;
 use crate::node::Node;
@@ -20,12 +21,6 @@ use crate::time::{Micros, SECOND, Time};
 const HANDLING_US: Micros = SECOND;
 
 impl Node {
-    pub(in crate::node) fn handle_connection_opened(&mut self, number: u64) {
-        let Some(container) = self.pool.get_mut(number) else { return };
-        container.connections += 1;
-        self.touch_container(number);
-    }
-
     pub(in crate::node) fn handle_connection_closed(&mut self, number: u64) {
         let Some(container) = self.pool.get_mut(number) else { return };
         container.connections = container.connections.saturating_sub(1);
@@ -38,52 +33,24 @@ impl Node {
     }
 
     pub(in crate::node) fn handle_traffic(&mut self, number: u64, Traffic { moved_ago_us, was_asked, owes }: Traffic) {
-        let Some(container) = self.pool.get(number) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let is_paused = matches!(container.state(), Lifecycle::Pausing | Lifecycle::Paused);
         let is_serving = container.connections > 0 && (owes || was_asked || moved_ago_us.is_some());
         // A client's bytes before the end of a run belong to that run.
         let moved_at = moved_ago_us.map(|us| self.now - us).filter(|at| was_asked || *at > container.work.0.asked_at);
         if let Some(at) = moved_at {
-            self.note_talk(number, at, was_asked);
-            let is_unread = at >= self.pool[number].work.0.paused_at || (was_asked && owes);
-            if is_paused && is_unread {
-                self.call(number, Call::Bytes);
+            let is_unread = at >= container.work.0.paused_at || (was_asked && owes);
+            if container.note_talk(at, was_asked, &self.env.cfg) {
+                self.object_to_round(number);
+                self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+                self.arm_idle(number);
+            } else if is_paused && is_unread {
+                container.work.0.call = Some(Call::Bytes);
+                container.work.0.asked_at = self.now;
+                self.review_pause(number);
             }
         }
         self.set_serving(number, is_serving);
-    }
-
-    /// A server of the container keeps another client waiting.
-    pub(in crate::node) fn handle_others_wait(&mut self, number: u64) {
-        if self.pool.get(number).is_some_and(|container| container.may_nap(self.now)) {
-            self.call(number, Call::Nap);
-        }
-    }
-
-    fn note_talk(&mut self, number: u64, at: Time, was_asked: bool) {
-        let max_work_us = self.cfg().max_work_us;
-        let Some(container) = self.pool.get_mut(number) else { return };
-        let work = &mut container.work.0;
-        work.talked_at = work.talked_at.max(at);
-        if was_asked {
-            work.asked_at = work.asked_at.max(at);
-        }
-        // Otherwise a client's heartbeat would keep it and its server awake for ever.
-        if at.since(work.asked_at) < max_work_us && container.state() == Lifecycle::Warm {
-            container.idle_since = container.idle_since.max(at);
-            self.object_to_round(number);
-            self.note_work(number);
-            self.arm_idle(number);
-        }
-    }
-
-    fn call(&mut self, number: u64, call: Call) {
-        let Some(work) = self.pool.get_mut(number).map(|container| &mut container.work.0) else { return };
-        work.call = work.call.max(Some(call));
-        if call == Call::Bytes {
-            work.asked_at = self.now;
-        }
-        self.review_pause(number);
     }
 
     fn set_serving(&mut self, number: u64, is_serving: bool) {
@@ -93,6 +60,30 @@ impl Node {
             (true, false) => self.handle_busy_ended(number),
             _ => {}
         }
+    }
+}
+
+impl Container {
+    /// One of its servers keeps another client waiting. Returns whether it should nap for that.
+    pub(in crate::node) fn call_for_nap(&mut self, now: Time) -> bool {
+        let may_nap = self.may_nap(now);
+        self.work.0.call = self.work.0.call.max(may_nap.then_some(Call::Nap));
+        may_nap
+    }
+
+    /// Bytes have moved on one of its connections. Returns whether that counts as work.
+    fn note_talk(&mut self, at: Time, was_asked: bool, cfg: &Config) -> bool {
+        let work = &mut self.work.0;
+        work.talked_at = work.talked_at.max(at);
+        if was_asked {
+            work.asked_at = work.asked_at.max(at);
+        }
+        // Otherwise a client's heartbeat would keep it and its server awake for ever.
+        let is_work = at.since(work.asked_at) < cfg.max_work_us && self.state() == Lifecycle::Warm;
+        if is_work {
+            self.idle_since = self.idle_since.max(at);
+        }
+        is_work
     }
 }
 

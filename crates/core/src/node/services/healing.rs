@@ -13,12 +13,14 @@ use std::collections::BTreeSet;
 
 use crate::container::{Container, FailedChecks, Lifecycle, Standing};
 use crate::fitness::Check;
-use crate::ids::{ActionId, RunId};
-use crate::input::{Readiness, RunFailure};
+use crate::ids::ActionId;
+use crate::input::Readiness;
 use crate::mutations::{Mutation, on};
-use crate::node::views::{Copies, Costs};
+use crate::node::views::Copies;
 use crate::node::{Action, Node};
 use crate::output::{Event, Output};
+use crate::parts::effects::Effects;
+use crate::parts::pool::ContainerPool;
 use crate::time::{Micros, SECOND, Time};
 
 /// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
@@ -60,7 +62,7 @@ impl Node {
             let Some(action) = self.actions.get(&name) else { continue };
             let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
             let is_in_use =
-                |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.probe_period_us();
+                |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.cfg().probe_period_us();
             let is_due = |c: &Container| {
                 has_unready
                     || c.is_suspect(self.now)
@@ -69,7 +71,7 @@ impl Node {
             let due = action.current(&self.pool).filter(|(_, c)| c.takes_work() && is_due(c));
             let due = Vec::from_iter(due.map(|(number, _)| number));
             let is_calm = action.current(&self.pool).all(|(_, container)| !container.is_failing());
-            due.iter().for_each(|number| self.begin_check(*number));
+            due.iter().for_each(|number| action.begin_check(*number, &mut self.pool, self.now, &mut self.env.effects));
             if !due.is_empty() || !is_calm {
                 self.limits_due(&name);
             }
@@ -87,15 +89,9 @@ impl Node {
         };
         let overdue = action.current(&self.pool).filter(|(_, container)| is_newly_overdue(container));
         for number in Vec::from_iter(overdue.map(|(number, _)| number)) {
-            self.begin_check(number);
+            self.actions[name].begin_check(number, &mut self.pool, self.now, &mut self.env.effects);
             self.review_limits(name);
         }
-    }
-
-    pub(in crate::node) fn handle_run_failed(&mut self, number: u64, run: RunId, failure: RunFailure) {
-        let Some(container) = self.pool.get_mut(number) else { return };
-        container.note_failed(run, failure, self.now);
-        self.follow_vitals(number);
     }
 
     pub(in crate::node) fn note_served(&mut self, number: u64) {
@@ -118,53 +114,26 @@ impl Node {
                 if !was_unready {
                     self.note(Event::ContainerUnready { container: number, action: name.clone() });
                 }
-                self.replace(number);
+                match remedy(&self.pool[number], self.copies()) {
+                    Some(Remedy::Retire) => self.give_up_container(number),
+                    Some(Remedy::Successor { containers })
+                        if let Some(action) = self.actions.get_mut(&name)
+                            && action.replacements.0.take_turn(self.now) =>
+                    {
+                        self.pool.change(number, |container| container.note_successor_asked(self.now));
+                        self.want_containers(&name, containers);
+                    }
+                    _ => {}
+                }
             }
         }
         self.limits_due(&name);
     }
 
-    fn follow_vitals(&mut self, number: u64) {
-        let container = &self.pool[number];
+    pub(in crate::node) fn follow_vitals(&mut self, number: u64) {
+        let Some(container) = self.pool.get(number) else { return };
         if container.is_failing() || container.vitals.0.standing != Standing::Well {
             self.review_limits(&container.action.clone());
-        }
-    }
-
-    fn begin_check(&mut self, number: u64) {
-        let Some(passed_at) = self.pool.get(number).map(|container| last_pass(&container.action, self.costs())) else {
-            return;
-        };
-        let Some(container) = self.pool.get_mut(number) else { return };
-        if !container.is_stalled() && !container.vitals.0.is_being_checked {
-            container.begin_check(self.now, passed_at);
-            self.emit(Output::Check(Check::Readiness(number)));
-        }
-    }
-
-    /// Retires an unready container if that can help, or else starts the successor that will show whether it can.
-    fn replace(&mut self, number: u64) {
-        let container = &self.pool[number];
-        if container.has_local_data {
-            // A successor would serve without the data.
-            return;
-        }
-        let name = container.action.clone();
-        let Some((action, checks)) = self.actions.get(&name).zip(container.vitals.0.failed_checks) else { return };
-        let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
-        // A silent check has failed until its end, and any other perhaps only at its beginning.
-        let passed_at =
-            if checks.is_mute { last_pass(&name, self.costs()) } else { container.vitals.0.others_passed_at };
-        let is_unlike_others = passed_at >= checks.since && others().next().is_some();
-        // Until then it may be working on a request.
-        let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
-        let may_go = !checks.is_mute || quiet_us >= action.spec.timeout_us;
-        if may_go && (is_unlike_others || blocks_its_successor(action, checks, self.copies())) {
-            return self.give_up_container(number);
-        }
-        let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
-        if lacks_witness || others().count() < action.warmth.share as usize {
-            self.ask_for_successor(number, &name);
         }
     }
 
@@ -175,20 +144,48 @@ impl Node {
         self.note(Event::ContainerReplaced { container: number, action: self.pool[number].action.clone() });
         self.retire_for_good(number);
     }
+}
 
-    fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
-        let now = self.now;
-        let Some(action) = self.actions.get_mut(name) else { return };
-        if !action.replacements.0.take_turn(now) {
-            return;
+impl Action {
+    fn begin_check(&self, number: u64, pool: &mut ContainerPool, now: Time, effects: &mut Effects) {
+        let passed_at = self.last_pass(pool);
+        if let Some(container) = pool.get_mut(number).filter(|c| !c.is_stalled() && !c.vitals.0.is_being_checked) {
+            container.begin_check(now, passed_at);
+            effects.emit(Output::Check(Check::Readiness(number)));
         }
-        let containers = action.staying(&self.pool).count() as u32 + 1;
-        if let Some(checks) = self.pool.get_mut(number).and_then(|container| container.vitals.0.failed_checks.as_mut())
-        {
-            checks.successor_asked_at.get_or_insert(now);
-        }
-        self.want_containers(name, containers);
     }
+
+    /// When the last check began that one of the service's ready containers here has passed.
+    fn last_pass(&self, pool: &ContainerPool) -> Time {
+        let ready = self.staying(pool).filter(|(_, container)| !container.is_unready());
+        ready.map(|(_, container)| container.vitals.0.passed_at).max().unwrap_or_default()
+    }
+}
+
+enum Remedy {
+    Retire,
+    Successor { containers: u32 },
+}
+
+/// An unready container retires if that can help, or else gets the successor that will show whether it can.
+fn remedy(container: &Container, copies: Copies<'_>) -> Option<Remedy> {
+    let Copies { now, pool, .. } = copies;
+    // A successor would serve without the local data.
+    let checks = container.vitals.0.failed_checks.filter(|_| !container.has_local_data)?;
+    let action = copies.actions.get(&container.action)?;
+    let others = || action.staying(pool).map(|(_, other)| other).filter(|other| !other.is_unready());
+    // A silent check has failed until its end, and any other perhaps only at its beginning.
+    let passed_at = if checks.is_mute { action.last_pass(pool) } else { container.vitals.0.others_passed_at };
+    let is_unlike_others = passed_at >= checks.since && others().next().is_some();
+    // Until then it may be working on a request.
+    let quiet_us = container.unheard_us(now).min(now.since(container.vitals.0.streamed_at));
+    let may_go = !checks.is_mute || quiet_us >= action.spec.timeout_us;
+    if may_go && (is_unlike_others || blocks_its_successor(action, checks, copies)) {
+        return Some(Remedy::Retire);
+    }
+    let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
+    let containers = action.staying(pool).count() as u32 + 1;
+    (lacks_witness || others().count() < action.warmth.share as usize).then_some(Remedy::Successor { containers })
 }
 
 /// Nobody is ejected while all containers fail, so that callers get the program's own errors.
@@ -230,10 +227,4 @@ fn blocks_its_successor(action: &Action, checks: FailedChecks, copies: Copies<'_
     let still_serves = checks.served_at.is_some_and(|at| copies.now.since(at) < SERVING_RECOVERY_US);
     (copies.has_all_instances(action) || checks.successor_asked_at.is_some_and(is_in_vain))
         && (checks.is_mute || (copies.now.since(checks.since) >= recovery_us && !still_serves))
-}
-
-/// When the last check began that one of the service's ready containers here has passed.
-fn last_pass(name: &ActionId, costs: Costs<'_>) -> Time {
-    let own = costs.actions.get(name).into_iter().flat_map(|action| action.staying(costs.pool));
-    own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
 }

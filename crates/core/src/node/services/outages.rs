@@ -2,9 +2,7 @@
 //!
 //! Nodes gossip their failed starts. Until some node has a container again, requests wait only briefly for the next start.
 
-use std::sync::Arc;
-
-use crate::ids::{ActionHash, ActionId, ActionSpec, Epoch, NodeId};
+use crate::ids::{ActionHash, ActionId, ActionSpec};
 use crate::node::Node;
 use crate::node::views::Copies;
 use crate::output::{Advert, Refusal};
@@ -47,18 +45,6 @@ impl Node {
         self.env.failed_starts.own()
     }
 
-    pub(in crate::node) fn note_failed_start(&mut self, name: &ActionId) {
-        if let Some(action) = self.actions.get(name).filter(|a| a.spec.is_service() && a.trial.is_none()) {
-            self.env.failed_starts.note(action.hash, self.now);
-        }
-    }
-
-    pub(in crate::node) fn on_failed_starts(&mut self, peer: NodeId, epoch: Epoch, hashes: Arc<[ActionHash]>) {
-        if self.peers.is_heard(&peer, epoch) {
-            self.env.failed_starts.on_report(peer, epoch, hashes);
-        }
-    }
-
     /// Called in each probe period.
     pub(in crate::node) fn review_failed_starts(&mut self) {
         self.env.failed_starts.expire(self.now, |peer, epoch| self.peers.is_heard(peer, epoch));
@@ -83,7 +69,7 @@ impl Node {
         let is_late = |id: &_| self.backlog.get(*id).is_some_and(|it| self.now.since(it.waits_since) >= patience_us);
         let late = action.queue.values().copied().take_while(is_late);
         for id in Vec::from_iter(late.filter(|id| !self.backlog.is_kept(*id))) {
-            self.refuse(id, Refusal::InitFailed);
+            self.queueing().refuse(id, Refusal::InitFailed);
         }
     }
 }

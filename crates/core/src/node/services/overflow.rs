@@ -3,6 +3,7 @@
 
 use crate::container::{Container, Standing};
 use crate::ids::ActionId;
+use crate::message::Reserve;
 use crate::node::Action;
 use crate::node::views::{Copies, Costs};
 use crate::time::{Micros, SECOND};
@@ -24,6 +25,11 @@ impl Opening {
     /// A container that has an open slot, or that a visitor has named.
     pub(in crate::node) fn unbounded(container: u64) -> Self {
         Self { container, slots: u32::MAX }
+    }
+
+    /// The Reserve, for no more slots than these.
+    pub(in crate::node) fn limit(&self, reserve: Reserve) -> Reserve {
+        Reserve { slots: self.slots.min(reserve.slots), ..reserve }
     }
 }
 
@@ -56,9 +62,7 @@ pub(in crate::node) fn overflow(name: &ActionId, waited_us: Micros, copies: Copi
 fn overflow_after_us(action: &Action, copies: Copies<'_>) -> Micros {
     if action.spec.constraints.instances == Some(1) {
         0
-    } else if action.current(copies.pool).any(|(_, c)| c.is_starting())
-        || copies.owners(action).any(|(_, advert)| advert.starting > 0)
-    {
+    } else if action.current(copies.pool).any(|(_, c)| c.is_starting()) || copies.is_starting_at_peer(action) {
         MOST_PATIENCE_US
     } else if copies.is_capped(action) {
         LEAST_PATIENCE_US

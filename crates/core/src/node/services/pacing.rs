@@ -25,8 +25,12 @@ impl Node {
         let before = container.capacity();
         let Some(work_us) = container.learn_from(run, others, self.now) else { return };
         let has_new_capacity = container.capacity() != before;
-        if work_us >= SHORTEST_US {
-            self.sample_throughput(&self.pool[number].action.clone(), work_us);
+        if work_us >= SHORTEST_US
+            && let Some(action) = self.actions.get(&container.action)
+            && action.throughput.0.is_current(self.now)
+        {
+            let working = self.copies().working(action);
+            self.actions.change(&self.pool[number].action, |it| it.throughput.0.add(work_us, working, self.now));
         }
         self.follow_pace(number, has_new_capacity);
     }
@@ -45,9 +49,13 @@ impl Node {
             && container.capacity().is_some()
             && self.actions.get(&name).is_some_and(|action| self.costs().capacity(action).is_none());
         if has_new_capacity || is_unpriced {
-            self.add_sample(name.price_key(), Sample::Capacity { slots: container.capacity().unwrap_or(0), run_us });
+            self.env.prices.add_sample(
+                name.price_key(),
+                Sample::Capacity { slots: container.capacity().unwrap_or(0), run_us },
+                &mut self.env.effects,
+            );
         } else if container.capacity().is_some() && pace.latest.is_telling() && !pace.is_outlier {
-            self.add_sample(name.price_key(), Sample::Work(run_us));
+            self.env.prices.add_sample(name.price_key(), Sample::Work(run_us), &mut self.env.effects);
         }
         self.review_limits(&name);
     }

@@ -4,6 +4,7 @@
 //! Origin and owner each cut it when it is idle or old, or after a grace when they need it to end. A transfer that makes
 //! progress gets one grace after another, as long as nobody waits for its end.
 
+use crate::config::Config;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActivationId, StreamId};
@@ -12,6 +13,7 @@ use crate::node::membership::drain::Drain;
 use crate::node::views::{Costs, Memory, Starts};
 use crate::node::{Node, Timer};
 use crate::output::{Cut, Output};
+use crate::parts::random::Random;
 use crate::parts::streams::{StreamKind, Streams};
 use crate::time::Time;
 
@@ -89,19 +91,14 @@ impl Node {
             StreamId::Leased { .. } => self.drain.is_active(),
         };
         let grace_ends = has_to_end.then(|| {
-            if blocks_service(id, &self.streams, &self.drain, self.costs()) { self.now } else { self.end_of_grace() }
+            if blocks_service(id, &self.streams, &self.drain, self.costs()) {
+                self.now
+            } else {
+                end_of_grace(&self.drain, &mut self.env.random, self.now, &self.env.cfg)
+            }
         });
         self.streams.set_grace(id, grace_ends);
         self.stream_due(id);
-    }
-
-    /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
-    /// A drain keeps a third of its time for the removals.
-    fn end_of_grace(&mut self) -> Time {
-        let left_us = self.drain.deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
-        let grace_us = self.cfg().stream_grace_us.min(left_us.unwrap_or(u64::MAX));
-        let step_us = grace_us / (2 * SCATTER_STEPS);
-        self.now + (grace_us - step_us * self.random(SCATTER_STEPS as usize) as u64)
     }
 
     pub(in crate::node) fn stream_due(&mut self, id: StreamId) {
@@ -120,13 +117,6 @@ impl Node {
         let before = self.streams.set_timer(id, at);
         self.timers.disarm(before, Timer::Stream(id));
         self.timers.arm(at, Timer::Stream(id));
-    }
-
-    /// Other containers are asked for their turn when a run ends, which a stream may never do, and a worker has none.
-    pub(in crate::node) fn offer_turns_of_streams(&mut self) {
-        let streaming =
-            self.pool.active().filter(|(_, container)| container.streams() > 0 || container.workload.stays_on());
-        Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
     }
 }
 
@@ -178,4 +168,13 @@ fn may_finish(id: StreamId, streams: &Streams, starts: Starts<'_>) -> bool {
     };
     let moves = streams.is_transfer_that_moved(id, now - GRACES_OF_PROGRESS * grace_us);
     grace_us > 0 && moves && has_time && !holds_up_others && !blocks_service(id, streams, drain, starts.costs)
+}
+
+/// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
+/// A drain keeps a third of its time for the removals.
+fn end_of_grace(drain: &Drain, random: &mut Random, now: Time, cfg: &Config) -> Time {
+    let left_us = drain.deadline().filter(|at| *at > now).map(|at| at.since(now) / 3 * 2);
+    let grace_us = cfg.stream_grace_us.min(left_us.unwrap_or(u64::MAX));
+    let step_us = grace_us / (2 * SCATTER_STEPS);
+    now + (grace_us - step_us * random.below(SCATTER_STEPS as usize) as u64)
 }

@@ -8,21 +8,19 @@ use crate::container::Container;
 use crate::ids::{ActionId, ActivationId, ContainerId};
 use crate::message::Reserve;
 use crate::node::action::Actions;
-use crate::node::leases::reserve::Ask;
+use crate::node::leases::reserve::{Ask, Candidate};
+use crate::node::membership::absences::Absences;
+use crate::node::views::Candidates;
 use crate::node::{Action, Node};
 use crate::output::{Denial, SendReserve};
-use crate::parts::held_leases::LeaseKey;
+use crate::parts::peer_view::PeerView;
 use crate::parts::pool::ContainerPool;
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// Visitors give up on an owner that does not answer after so long, even if gossip shows it.
 const UNREACHABLE_US: Micros = 10 * SECOND;
 
 impl Node {
-    pub(in crate::node) fn handle_session_began(&mut self, number: u64) {
-        self.pool.change(number, |container| container.begin_session(self.now));
-    }
-
     /// Binds a visitor to a slot of its container, if there is one to be had at once.
     pub(in crate::node) fn bind_visitor(&mut self, id: ActivationId, name: &ActionId, wanted: &ContainerId) -> bool {
         if self.owns(wanted)
@@ -30,8 +28,11 @@ impl Node {
         {
             self.pool.change(wanted.number, |container| container.note_visit(self.now));
             self.bind_local(id, wanted.number);
-        } else if let Some(lease) = self.lease_on(name, wanted) {
-            self.bind_leased(id, lease);
+        } else if let Some(action) = self.actions.get(name)
+            && let Some(lease) = self.held.usable_on(&action.held, wanted, &action.spec.revision, self.now)
+            && self.peers.is_live(&lease.owner)
+        {
+            self.bind_leased(id, lease.clone());
         } else {
             return false;
         }
@@ -43,7 +44,12 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|action| action.has_visitors()) else { return };
         let of_peers = action.waiting.visitors().keys().map(|number| self.container_id(*number));
         for wanted in BTreeSet::from_iter(action.queue.visitors().keys().cloned().chain(of_peers)) {
-            if self.may_exist(name, &wanted) {
+            let may_exist = if self.owns(&wanted) {
+                visitable(name, wanted.number, &self.actions, &self.pool).is_some()
+            } else {
+                may_exist_at_peer(&wanted, &self.peers, &self.env.absences, self.now)
+            };
+            if may_exist {
                 while self.serve_next_visitor(name, &wanted, before) {}
             } else {
                 self.dismiss_visitors(name, &wanted);
@@ -54,13 +60,16 @@ impl Node {
     /// Resumes the own containers that visitors wait for, and asks the owners of the others for slots.
     pub(in crate::node) fn acquire_for_visitors(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| action.has_visitors()) else { return };
-        let unasked = action.queue.visitors().iter().filter(|(wanted, _)| self.may_ask_for(action, wanted));
+        let unasked =
+            action.queue.visitors().iter().filter(|(wanted, _)| may_ask_for(action, wanted, self.candidates()));
         let unasked = Vec::from_iter(unasked.map(|(wanted, visitors)| (wanted.clone(), visitors.len() as u32)));
         if self.memory().awaited_paused(action) > action.claims.count() as usize {
             self.claim(name);
         }
         for (wanted, visitors) in unasked {
-            self.reserve_for_visitors(name, &wanted, visitors);
+            let wait_us = self.cfg().longest_wait_us();
+            let owner = Candidate { peer: wanted.owner, ask: Ask::Visit, cost: 0, lost_us: 0, wait_us, run: None };
+            self.send_reserve(name, owner, visitors, Some(wanted.number));
         }
         self.arm_decide(name);
     }
@@ -130,28 +139,6 @@ impl Node {
         }
         own.map(|(_, id)| *id).is_some_and(|id| self.bind_visitor(id, name, wanted))
     }
-
-    /// Only a peer's answer tells whether its container still exists, since gossip lags.
-    fn may_exist(&self, name: &ActionId, wanted: &ContainerId) -> bool {
-        if self.owns(wanted) {
-            return visitable(name, wanted.number, &self.actions, &self.pool).is_some();
-        }
-        let owner = self.peers.get(&wanted.owner).filter(|owner| owner.epoch == wanted.epoch);
-        owner.is_some_and(|owner| owner.live || self.env.absences.may_adopt(&wanted.owner, self.now))
-    }
-
-    fn lease_on(&self, name: &ActionId, wanted: &ContainerId) -> Option<LeaseKey> {
-        let action = self.actions.get(name)?;
-        let lease = self.held.usable_on(&action.held, wanted, &action.spec.revision, self.now)?;
-        self.peers.is_live(&lease.owner).then(|| lease.clone())
-    }
-
-    fn may_ask_for(&self, action: &Action, wanted: &ContainerId) -> bool {
-        let mut open = self.requests.reserves(&action.asked).map(|reserve| &reserve.send);
-        self.peers.is_live(&wanted.owner)
-            && action.backoff.get(&(wanted.owner.clone(), Ask::Visit)).is_none_or(|until| *until <= self.now)
-            && !open.any(|send| send.to == wanted.owner && send.container == Some(wanted.number))
-    }
 }
 
 /// An own container of the action in which a visitor can expect a slot.
@@ -159,4 +146,17 @@ fn visitable<'n>(name: &ActionId, number: u64, actions: &Actions, pool: &'n Cont
     let container = pool.get(number)?;
     let stays = !container.is_ending() && !actions.is_outdated(container);
     (container.action == *name && stays && container.streams() < container.slots).then_some(container)
+}
+
+/// Only a peer's answer tells whether its container still exists, since gossip lags.
+fn may_exist_at_peer(wanted: &ContainerId, peers: &PeerView, absences: &Absences, now: Time) -> bool {
+    let owner = peers.get(&wanted.owner).filter(|owner| owner.epoch == wanted.epoch);
+    owner.is_some_and(|owner| owner.live || absences.may_adopt(&wanted.owner, now))
+}
+
+fn may_ask_for(action: &Action, wanted: &ContainerId, candidates: Candidates<'_>) -> bool {
+    let mut open = candidates.requests.reserves(&action.asked).map(|reserve| &reserve.send);
+    candidates.peers.is_live(&wanted.owner)
+        && action.backoff.get(&(wanted.owner.clone(), Ask::Visit)).is_none_or(|until| *until <= candidates.now)
+        && !open.any(|send| send.to == wanted.owner && send.container == Some(wanted.number))
 }

@@ -5,8 +5,8 @@
 
 use std::cmp::Reverse;
 
-use crate::ids::{ActionId, NodeId};
-use crate::node::views::Starts;
+use crate::ids::NodeId;
+use crate::node::views::{Copies, Starts};
 use crate::node::{Action, Node};
 use crate::output::Fit;
 use crate::time::Micros;
@@ -25,24 +25,18 @@ impl Node {
             }
         }
     }
+}
 
-    /// How many containers this node keeps: those that it has, and one more when its turn has come.
-    pub(in crate::node) fn share_of_workers(&mut self, name: &ActionId) -> u32 {
-        let Some(action) = self.actions.get(name) else { return 0 };
-        let own = action.staying(&self.pool).count() as u32;
-        let at_peers = self.copies().owners(action).map(|(_, advert)| advert.containers()).sum::<u32>();
-        let is_known = !self.quotas.is_joining() && !self.copies().awaits_container(action) && action.switch.is_none();
-        let missing = if is_known { action.spec.constraints.min_warm.saturating_sub(own + at_peers) } else { 0 };
-        let wait_us = (missing > 0).then(|| wait_for_turn_us(action, missing, self.starts())).flatten();
-        let now = self.now;
-        let Some(action) = self.actions.get_mut(name) else { return 0 };
-        let since = action.warmth.note_missing(missing, now);
-        own + u32::from(wait_us.is_some_and(|us| now.since(since) >= us))
-    }
+/// How many instances the mesh lacks, as far as this node can know.
+pub(in crate::node) fn missing_workers(action: &Action, copies: Copies<'_>) -> u32 {
+    let own = action.staying(copies.pool).count() as u32;
+    let at_peers = copies.owners(action).map(|(_, advert)| advert.containers()).sum::<u32>();
+    let is_known = !copies.quotas.is_joining() && !copies.awaits_container(action) && action.switch.is_none();
+    if is_known { action.spec.constraints.min_warm.saturating_sub(own + at_peers) } else { 0 }
 }
 
 /// Even the first waits until gossip would have shown a container that has just begun. `None` if this node can't run one.
-fn wait_for_turn_us(action: &Action, missing: u32, starts: Starts<'_>) -> Option<Micros> {
+pub(in crate::node) fn wait_for_turn_us(action: &Action, missing: u32, starts: Starts<'_>) -> Option<Micros> {
     let spec = &action.spec;
     let rank = |node: &NodeId, fit: Fit, containers: u32| {
         let rank = starts.hosts.rank(node, spec, fit);

@@ -29,10 +29,10 @@ const HAND_OVER: Input = Input::HandOverRequested { deadline_us: 10 * SECOND, wi
 #[test]
 fn a_container_that_was_found_serves_once_it_is_quiet() {
     let (mut rig, spec, container) = adopting(2);
-    assert_eq!((rig.state(container), rig.node.memory_used_mb()), (Some(Lifecycle::Adopting), spec.memory_mb));
+    assert_eq!((rig.state(container), rig.node.memory().used_mb()), (Some(Lifecycle::Adopting), spec.memory_mb));
     // Nothing is granted or run in it before.
     rig.reserve(&spec, ASK);
-    assert_eq!(rig.node.granted_leases().count(), 0);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 0);
     rig.step(adopted(container, false));
     let out = rig.invoke(1, &spec);
     assert_eq!(ran_in(&out), Some(container));
@@ -89,7 +89,7 @@ fn a_node_that_hands_over_keeps_its_idle_containers_and_takes_nothing_new() {
     let out = rig.step(HAND_OVER);
     assert_eq!(drained(&out), Some(Vec::new()));
     assert!(!removes(&out, container));
-    assert_eq!(rig.node.handed_over(), [container]);
+    assert_eq!(rig.node.inventory().handed_over(), [container]);
     assert!(ran(&rig.invoke(1, &spec)).is_none());
     assert!(
         !rig.pass(3600 * SECOND).iter().any(|o| matches!(o, Output::RemoveContainer { .. })),
@@ -102,9 +102,9 @@ fn a_node_that_hands_over_waits_for_runs_and_tells_of_those_that_do_not_end() {
     let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     assert_eq!(drained(&rig.step(HAND_OVER)), None);
     assert_eq!(drained(&rig.pass(11 * SECOND)), Some(vec![container]));
-    assert!(rig.node.handed_over().is_empty());
+    assert!(rig.node.inventory().handed_over().is_empty());
     rig.finish(container, run, RunEnd::Answered);
-    assert_eq!(rig.node.handed_over(), [container], "it may end later, and stays all the same");
+    assert_eq!(rig.node.inventory().handed_over(), [container], "it may end later, and stays all the same");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_paused_container_stays_paused_for_the_next_life() {
     rig.pass(11 * SECOND);
     rig.step(paused(container));
     let out = rig.step(HAND_OVER);
-    assert_eq!((drained(&out), rig.node.handed_over()), (Some(Vec::new()), vec![container]));
+    assert_eq!((drained(&out), rig.node.inventory().handed_over()), (Some(Vec::new()), vec![container]));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
 }
 

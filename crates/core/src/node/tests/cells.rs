@@ -58,7 +58,7 @@ fn a_cell_that_still_starts_is_bound_and_replaced_only_after_that_start() {
     assert_eq!(bound(&rig.invoke(1, &of("python", 0))), Some(cell));
     rig.step(Input::CellReady { cell, held_mb: Some(HELD_MB) });
     rig.pass(SECOND);
-    assert_eq!(rig.node.cells(), (0, 0));
+    assert_eq!(rig.node.memory().cells(), (0, 0));
     rig.comes_up(cell);
     assert_eq!(pick!(rig.pass(SECOND), Output::StartCell { .. } => ()).count(), 1);
 }
@@ -82,7 +82,7 @@ fn cells_follow_the_first_calls_within_their_share_and_kinds_divide_it() {
 #[test]
 fn a_cell_counts_as_free_and_goes_before_its_memory_is_used() {
     let (mut rig, cell) = with_cell(256);
-    assert_eq!(rig.node.room(), Rig::with(config(256)).node.room());
+    assert_eq!(rig.node.memory().room(), Rig::with(config(256)).node.memory().room());
     let out = rig.invoke(1, &of("nodejs", 0));
     assert!(out.contains(&Output::RemoveCell { cell }) && starts(&out) == 0);
     assert_eq!(starts(&rig.step(Input::CellRemoved { cell })), 1);

@@ -145,6 +145,6 @@ fn bytes_resume_a_server_while_its_node_waits_to_restart() {
     rig.comes_up(other);
     rig.pass(5 * SECOND);
     rig.step(Input::HandOverRequested { deadline_us: 30 * SECOND, with_services: true });
-    assert!(rig.node.holds_restart_up());
+    assert!(rig.node.inventory().holds_restart_up());
     assert!(resumes(&rig.sees(container, QUESTION), container));
 }

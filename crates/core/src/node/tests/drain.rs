@@ -57,7 +57,7 @@ fn a_draining_node_gives_its_leases_back() {
     rig.held(1, &spec(1), 1);
     let out = rig.step(drain(10 * SECOND, false));
     assert!(out.iter().any(|o| matches!(o, Output::SendRelease { release: Release { keep: 0, .. }, .. })));
-    assert_eq!(rig.node.held_leases().count(), 0);
+    assert_eq!(rig.node.inventory().held_leases().count(), 0);
 }
 
 #[test]
@@ -235,10 +235,10 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
 fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
     let (mut rig, ..) = Rig::new().with_warm(spec(1));
     rig.step(Input::HandOverRequested { deadline_us: SECOND, with_services: false });
-    let handed_over = rig.node.handed_over();
+    let handed_over = rig.node.inventory().handed_over();
     assert_eq!(handed_over.len(), 1);
     rig.step(drain(SECOND, true));
-    assert_eq!(rig.node.handed_over(), handed_over);
+    assert_eq!(rig.node.inventory().handed_over(), handed_over);
 }
 
 #[test]

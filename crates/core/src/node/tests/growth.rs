@@ -37,7 +37,7 @@ fn grows_to_limit(pool: &mut Pool, container: u64) -> bool {
 #[test]
 fn a_gib_runs_eighteen_apps_of_30_mb_and_keeps_the_reserve_for_one_to_reach_its_limit() {
     let (mut pool, _) = running::<18>(1024);
-    assert_eq!(pool.rig.node.memory_used_mb(), 18 * 42);
+    assert_eq!(pool.rig.node.memory().used_mb(), 18 * 42);
     assert_eq!(starts(&pool.call(&spec(1))), 0);
     assert!(grows_to_limit(&mut pool, 7));
 }
@@ -73,9 +73,9 @@ fn an_allowance_rises_before_it_is_used_up_and_falls_again_after_the_grace() {
     let (mut pool, _) = running::<1>(1024);
     pool.step(Input::MemoryHeld { container: 1, held_mb: 38 });
     pool.pass(9 * SECOND);
-    assert_eq!(pool.rig.node.memory_used_mb(), 256);
+    assert_eq!(pool.rig.node.memory().used_mb(), 256);
     pool.pass(SECOND);
-    assert_eq!(pool.rig.node.memory_used_mb(), 50);
+    assert_eq!(pool.rig.node.memory().used_mb(), 50);
 }
 
 #[test]
@@ -91,9 +91,9 @@ fn a_charge_stays_if_the_container_has_outgrown_the_lower_allowance_meanwhile() 
     let (mut pool, _) = running::<1>(1024);
     let out = pool.rig.step(Input::MemoryHeld { container: 1, held_mb: 8 });
     assert_eq!(out, [Output::Allow { container: 1, allowance_mb: 20 }]);
-    assert_eq!(pool.rig.node.memory_used_mb(), 42);
+    assert_eq!(pool.rig.node.memory().used_mb(), 42);
     assert_eq!(pool.rig.step(Input::AllowEnded { container: 1, allowance_mb: Some(42) }), []);
-    assert_eq!(pool.rig.node.memory_used_mb(), 42);
+    assert_eq!(pool.rig.node.memory().used_mb(), 42);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn a_container_is_adopted_although_the_engine_has_measured_it_meanwhile() {
     pool.step(Input::ContainerAdopted { container: 1, paused: false, was_running: false });
     assert_eq!(pool.states_of(&spec(1)), [Warm]);
     pool.step(Input::MemoryHeld { container: 1, held_mb: 30 });
-    assert_eq!(pool.rig.node.memory_used_mb(), 42);
+    assert_eq!(pool.rig.node.memory().used_mb(), 42);
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn failed(request: &RequestId, never_sent: bool) -> Input {
 
 /// When the lease that is held ends, from now.
 fn left(rig: &Rig) -> Option<Micros> {
-    rig.node.held_leases().next().map(|l| l.expires_in_us)
+    rig.node.inventory().held_leases().next().map(|l| l.expires_in_us)
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn a_run_says_how_many_slots_the_holder_keeps_and_never_more_than_before() {
     rig.run_ended(&next.request, 5 * SECOND);
     let next = sent_run(&rig.invoke(5, &spec)).unwrap();
     assert_eq!(next.keep, 1);
-    assert_eq!(rig.node.held_leases().next().map(|l| l.slots), Some(1));
+    assert_eq!(rig.node.inventory().held_leases().next().map(|l| l.slots), Some(1));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn a_reservation_whose_body_never_left_returns_it_to_the_queue() {
     let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let out = rig.step(failed(&reserve.request, true));
     assert!(!indeterminate(&out));
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn a_reservation_without_a_body_may_be_lost_and_nothing_is_known_less() {
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     let out = rig.step(failed(&reserve.request, false));
     assert!(!indeterminate(&out));
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a_denied_body_returns_to_the_queue() {
     let (mut rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     let out = rig.step(denied(&reserve.request, Denial::Full));
     assert!(!indeterminate(&out));
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -342,7 +342,7 @@ fn a_run_refused_after_its_owner_began_anew_waits_again() {
     rig.grant_held(&reserve, 1);
     assert_eq!(left(&rig), None, "the grant is void");
     rig.step(ended(&reserve.request, RemoteEnd::Refused(RunRefusal::NotStarted)));
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -397,7 +397,7 @@ fn a_grant_that_is_not_what_was_asked_for_ends_the_activation_as_indeterminate()
     let foreign = Fence { epoch: Epoch(9), counter: 1 };
     let out = rig.step(granted_by("n2", &reserve, foreign, 1));
     assert!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), "{out:?}");
-    assert_eq!(rig.node.held_leases().count(), 0);
+    assert_eq!(rig.node.inventory().held_leases().count(), 0);
 }
 
 #[test]
@@ -518,6 +518,6 @@ fn a_late_answer_of_an_owners_life_before_does_not_bring_its_lease_back() {
     let run = leased(&mut rig, &spec);
     rig.step(Input::PeerUp { peer: NodeId::new("n2"), epoch: Epoch(2) });
     rig.run_ended(&run.request, 5 * SECOND);
-    assert_eq!(rig.node.held_leases().count(), 0);
+    assert_eq!(rig.node.inventory().held_leases().count(), 0);
     assert_eq!(sent_run(&rig.invoke(2, &spec)), None);
 }

@@ -4,7 +4,7 @@ use super::*;
 
 fn unfinished(rig: &Rig, ids: std::ops::RangeInclusive<u128>, most: usize) -> Vec<(u128, Option<String>)> {
     let ids = ActivationId(*ids.start())..=ActivationId(*ids.end());
-    let shown = rig.node.unfinished(ids, most, |action| action.name() == "a");
+    let shown = rig.node.activations().unfinished(ids, most, |action| action.name() == "a");
     shown.into_iter().map(|view| (view.id.0, view.runs_at.map(|node| node.to_string()))).collect()
 }
 
@@ -19,7 +19,9 @@ fn activations_that_have_not_ended_are_shown_the_last_first_with_the_node_that_r
     assert_eq!(unfinished(&rig, 1..=3, 1), [(2, None)]);
     rig.finish(container, run, RunEnd::Answered);
     assert_eq!(unfinished(&rig, 1..=3, 9), [(2, here)], "the slot is its own now");
-    assert!(rig.node.owes_record(ActivationId(4)) && !rig.node.owes_record(ActivationId(1)));
+    assert!(
+        rig.node.activations().owes_record(ActivationId(4)) && !rig.node.activations().owes_record(ActivationId(1))
+    );
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn a_container_paused_for_long_is_removed() {
     assert_eq!(opened(&out), Some((2, IntentKind::Remove)));
     assert!(removes(&rig.pass(SECOND), container));
     rig.step(Input::RemoveEnded { container });
-    assert_eq!(rig.node.memory_used_mb(), 0);
+    assert_eq!(rig.node.memory().used_mb(), 0);
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn a_small_body_travels_with_the_reservation() {
     let (rig, _, reserve) = Rig::new().with_reserve_sent(spec(1));
     assert_eq!(reserve.run, Some(attempt(1)));
     assert_eq!((reserve.slots, reserve.wait_us), (1, 0), "no more slots than are queued");
-    assert_eq!(rig.node.queued(), 0, "nothing else may run it now");
+    assert_eq!(rig.node.activations().queued(), 0, "nothing else may run it now");
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_large_body_follows_its_grant() {
     let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     assert_eq!(reserve.run, None);
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
     let fence = Fence { epoch: Epoch(1), counter: 1 };
     let out = rig.step(granted_by("n2", &reserve, fence, 1));
     let run = sent_run(&out).unwrap();
@@ -111,7 +111,7 @@ fn a_peers_paused_container_is_reserved_with_a_wait_and_without_the_body() {
 fn a_short_queue_waits_rather_than_starts() {
     let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     let out = rig.invoke(2, &spec);
-    assert_eq!((starts(&out), rig.node.queued()), (0, 1));
+    assert_eq!((starts(&out), rig.node.activations().queued()), (0, 1));
     let out = rig.finish(container, run, RunEnd::Answered);
     assert_eq!(ran(&out).map(|(id, _)| id), Some(ActivationId(2)));
 }
@@ -193,7 +193,7 @@ fn a_burst_is_asked_for_at_a_peer_that_may_have_more_slots_than_gossip_can_tell(
         })
         .collect();
     assert_eq!(asked.iter().filter(|reserve| reserve.wait_us == 0).count(), 4, "as many as are certain");
-    assert_eq!((asked.len(), rig.node.queued()), (10, 0));
+    assert_eq!((asked.len(), rig.node.activations().queued()), (10, 0));
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn calls_that_come_before_gossip_tells_of_a_container_that_granted_are_asked_for
     let (mut rig, spec, reserve) = Rig::new().with_reserve_sent(spec(50));
     rig.advert("n2", &spec, Advert::default());
     rig.grant_held(&reserve, 1);
-    let shown = rig.node.view_of(&NodeId::new("n2"), Epoch(1)).map(Iterator::count);
+    let shown = rig.node.peers().view_of(&NodeId::new("n2"), Epoch(1)).map(Iterator::count);
     assert_eq!(shown, Some(0), "what a grant told is not taken for gossip's word");
     rig.pass(200 * MS);
     rig.run_ended(&reserve.request, 5 * SECOND);
@@ -233,7 +233,7 @@ fn a_backlog_is_not_sent_to_a_peer_that_has_one_slot() {
     rig.peer("n2");
     rig.advert("n2", &spec, Advert { free_bucket: 1, ..FREE });
     assert_eq!(
-        (rig.node.queued(), rig.node.requests.len()),
+        (rig.node.activations().queued(), rig.node.requests.len()),
         (98, 3),
         "one to run, one in line, one place for the rest"
     );
@@ -296,7 +296,7 @@ fn denied_without_room() -> (Rig, Arc<ActionSpec>) {
         Rig::with(Config { memory_mb: 128, ..Config::default() }).beside(spec(1), Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     let out = denied_twice(&mut rig, &reserve);
-    assert_eq!((reserved(&out), rig.node.queued()), (None, 1));
+    assert_eq!((reserved(&out), rig.node.activations().queued()), (None, 1));
     (rig, spec)
 }
 

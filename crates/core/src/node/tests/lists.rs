@@ -8,11 +8,11 @@ use crate::gossiped::{self, LIST_PAGES};
 fn hear(rig: &mut Rig, owner: &Node) {
     let (peer, epoch) = (NodeId::new("n2"), Epoch(1));
     rig.peer("n2");
-    for (slot, (hash, advert)) in owner.advert_slots().iter().copied().enumerate() {
+    for (slot, (hash, advert)) in owner.adverts().slots().iter().copied().enumerate() {
         rig.step(Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });
     }
     for page in 0..LIST_PAGES {
-        let hashes = gossiped::page(&gossiped::page_text(owner.list_page(page))).unwrap();
+        let hashes = gossiped::page(&gossiped::page_text(owner.adverts().page(page))).unwrap();
         rig.step(Input::ListReceived { peer: peer.clone(), epoch, page, hashes });
     }
 }

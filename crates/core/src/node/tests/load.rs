@@ -67,11 +67,11 @@ impl Rig {
 fn requests_beyond_the_capacity_wait_in_the_mesh_until_no_other_container_is_to_be_expected() {
     let (mut rig, spec, _) = Rig::with_one_worker();
     (1..=5).for_each(|id| drop(rig.invoke(id, &spec)));
-    assert_eq!((rig.node.running(), rig.node.queued()), (1, 4));
+    assert_eq!((rig.node.inventory().running(), rig.node.activations().queued()), (1, 4));
     rig.pass(2 * RUN_US);
-    assert_eq!(rig.node.running(), 2);
+    assert_eq!(rig.node.inventory().running(), 2);
     rig.pass(SECOND);
-    assert_eq!(rig.node.running(), 5);
+    assert_eq!(rig.node.inventory().running(), 5);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_busy_neighbour_hides_a_short_queue_only_on_a_small_host() {
             rig.finish(container, run, RunEnd::Answered);
         }
         (1..=5).for_each(|id| drop(rig.invoke(id, &spec)));
-        assert_eq!(rig.node.running(), running);
+        assert_eq!(rig.node.inventory().running(), running);
     }
 }
 
@@ -134,7 +134,7 @@ fn a_new_revision_begins_with_all_slots_open() {
     (1..=5).for_each(|id| drop(rig.invoke(id, &newer(&spec))));
     let new = started(&rig.step(Input::RemoveEnded { container: old })).unwrap();
     rig.comes_up(new);
-    assert_eq!(rig.node.running(), 5);
+    assert_eq!(rig.node.inventory().running(), 5);
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn an_action_that_saturates_its_host_gets_another_container_only_when_no_run_end
     let (mut rig, spec, container, _) = Rig::new().with_run(spec(1));
     rig.saturate(&[(container, 95)]);
     assert_eq!(starts(&rig.invoke(2, &spec)), 0);
-    assert_eq!(rig.node.bottlenecks(), [(spec.action.clone(), Bottleneck::Processors)]);
+    assert_eq!(rig.node.copies().bottlenecks(), [(spec.action.clone(), Bottleneck::Processors)]);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
 }
 

@@ -118,7 +118,7 @@ fn silent_heirs_are_asked_twice_each_and_the_container_stays() {
 fn a_call_of_an_offered_container_ends_its_rounds() {
     let mut rig = offering("n2");
     assert!(resumes(&rig.invoke(1, &spec(1)), ORIGINAL));
-    assert!(rig.node.intents().is_empty() && rig.node.awaited_successor(ORIGINAL).is_none());
+    assert!(rig.node.inventory().intents().is_empty() && rig.node.inventory().awaited_successor(ORIGINAL).is_none());
 }
 
 #[test]

@@ -13,7 +13,7 @@ fn an_action_whose_only_call_found_no_room_in_the_queue_is_forgotten() {
     let out = rig.invoke_sized(1, &spec(1), 100);
     assert_matches!(refused(&out)[..], [(1, Refusal::QueueFull { .. })]);
     rig.pass(600 * SECOND);
-    assert_eq!(rig.node.known_actions().count(), 0);
+    assert_eq!(rig.node.inventory().known_actions().count(), 0);
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn an_activation_over_the_actions_queue_bound_is_refused_with_a_time_to_come_bac
     rig.invoke(2, &spec);
     let out = rig.invoke(3, &spec);
     assert_matches!(refused(&out)[..], [(3, Refusal::QueueFull { retry_after_us, .. })] if retry_after_us >= 100 * MS);
-    assert_eq!(rig.node.queued(), 2);
+    assert_eq!(rig.node.activations().queued(), 2);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn one_whose_caller_left_does_not_return_to_the_queue() {
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let out = rig.finish(container, run, RunEnd::NeverStarted);
     assert_eq!(refused(&out), [(1, Refusal::Cancelled)], "its task still waits for an end");
-    assert_eq!(rig.node.queued(), 0);
+    assert_eq!(rig.node.activations().queued(), 0);
     assert!(!rig.node.knows_activation(ActivationId(1)));
 }
 
@@ -154,7 +154,7 @@ fn one_whose_container_died_before_taking_it_returns_to_the_queue() {
     let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::ContainerDied { container });
     rig.finish(container, run, RunEnd::NeverStarted);
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn it_returns_to_the_queue_however_long_its_container_is_gone() {
     rig.step(Input::RemoveEnded { container });
     rig.pass(20 * SECOND);
     rig.finish(container, run, RunEnd::NeverStarted);
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
 }
 
 #[test]
@@ -473,7 +473,7 @@ fn a_history_that_nobody_wants_costs_one_look_at_a_flag() {
     rig.node.record(|_| unreachable!("a record is made for nobody"));
     rig.node = rig.node.with_history();
     rig.node.record(|_| Fact::HandsOver);
-    assert_matches!(rig.node.env.out[..], [Output::History(_)]);
+    assert_matches!(rig.node.env.effects.outputs[..], [Output::History(_)]);
 }
 
 #[test]

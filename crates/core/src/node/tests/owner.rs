@@ -143,7 +143,7 @@ fn the_same_reserve_twice_is_one_grant() {
     };
     assert_eq!((fence, run), (same, joined));
     assert_eq!(rig.free(container), 3);
-    assert_eq!(rig.node.running(), 1);
+    assert_eq!(rig.node.inventory().running(), 1);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_waiting_reserve_is_granted_as_soon_as_a_slot_comes_free() {
     assert_eq!(rig.reserve(&spec, Ask { wait_us: SECOND, ..ASK }), None, "a copy waits for the same answer");
     let out = rig.finish(container, run, RunEnd::Answered);
     assert_matches!(answered(&out), Some(ReserveAnswer::Granted { .. }));
-    assert_eq!(rig.node.granted_leases().count(), 1);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 1);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn the_same_run_twice_joins_the_first() {
     let RunAnswer::Accepted { run, .. } = first else { panic!("{first:?}") };
     let again = rig.run(&spec, 2, container, fence, 2);
     assert_matches!(again, RunAnswer::Joined { run: joined, .. } if joined == run);
-    assert_eq!(rig.node.running(), 1);
+    assert_eq!(rig.node.inventory().running(), 1);
 }
 
 #[test]

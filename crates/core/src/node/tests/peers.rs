@@ -41,7 +41,7 @@ fn a_newer_epoch_voids_what_the_older_granted_and_showed() {
     let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
     let out = rig.step(up(2));
     assert!(noted(&out, |e| matches!(e, Event::LeaseLost { .. })));
-    assert_eq!(rig.node.held_leases().count(), 0);
+    assert_eq!(rig.node.inventory().held_leases().count(), 0);
     let out = rig.invoke(2, &spec);
     assert_eq!((sent_run(&out), reserved(&out)), (None, None));
 }
@@ -52,7 +52,7 @@ fn a_grant_of_an_epoch_that_is_over_is_not_held() {
     let reserve = reserved(&rig.invoke_sized(1, &spec, 100_000)).unwrap();
     rig.step(up(2));
     rig.grant_held(&reserve, 1);
-    assert_eq!(rig.node.held_leases().count(), 0);
+    assert_eq!(rig.node.inventory().held_leases().count(), 0);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_dead_peers_adverts_are_forgotten_and_its_return_is_told() {
     let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     let out = rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
     assert!(noted(&out, |e| matches!(e, Event::PeerDown { .. })));
-    assert_eq!(rig.node.live_peers(), 0);
+    assert_eq!(rig.node.peers().live_count(), 0);
     assert!(noted(&rig.step(up(1)), |e| matches!(e, Event::PeerUp { .. })));
     assert_eq!(reserved(&rig.invoke(1, &spec)), None, "what it showed before is no hint any more");
 }
@@ -78,7 +78,7 @@ fn hearing_of_a_live_peer_again_changes_nothing() {
 fn a_node_is_no_peer_of_itself() {
     let mut rig = Rig::new();
     rig.peer("n1");
-    assert_eq!(rig.node.live_peers(), 0);
+    assert_eq!(rig.node.peers().live_count(), 0);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn an_advert_is_gone_when_no_slot_of_its_peer_has_it() {
     rig.step(up(1));
     let mut shown_after = |input| {
         rig.step(input);
-        let view: BTreeMap<_, _> = rig.node.view_of(&NodeId::new("n2"), Epoch(1)).unwrap().collect();
+        let view: BTreeMap<_, _> = rig.node.peers().view_of(&NodeId::new("n2"), Epoch(1)).unwrap().collect();
         [&a, &b].map(|spec| view.contains_key(&spec.action_hash()))
     };
     assert_eq!(shown_after(in_slot(3, &a, FREE)), [true, false]);

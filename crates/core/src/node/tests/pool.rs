@@ -135,7 +135,7 @@ impl Pool {
 
     /// `n2` vetoes all open intents.
     pub(super) fn veto(&mut self) {
-        for IntentView { notice, .. } in self.rig.node.intents() {
+        for IntentView { notice, .. } in self.rig.node.inventory().intents() {
             let (from, container, round) = (NodeId::new("n2"), notice.container, notice.round);
             self.step(Input::VetoReceived {
                 from,

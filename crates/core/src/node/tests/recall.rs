@@ -11,7 +11,7 @@ fn a_release_ends_the_lease_whose_fence_it_names() {
     let second = rig.granted(&spec, Ask { number: 2, ..ASK });
     let out = rig.release(container, first, 0);
     assert!(noted(&out, |e| matches!(e, Event::LeaseReleased { fence, .. } if *fence == first)));
-    assert_eq!(rig.node.granted_leases().map(|l| l.fence).collect::<Vec<_>>(), [second]);
+    assert_eq!(rig.node.inventory().granted_leases().map(|l| l.fence).collect::<Vec<_>>(), [second]);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_run_that_outlives_its_lease_keeps_its_slot_and_not_the_lease() {
     let (mut rig, spec, container, fence) = Rig::new().with_grant(spec(2), Ask { slots: 2, ..ASK });
     let RunAnswer::Accepted { run, .. } = rig.run(&spec, 2, container, fence, 2) else { panic!() };
     rig.pass(6 * SECOND);
-    assert_eq!((rig.node.granted_leases().count(), rig.free(container)), (0, 1));
+    assert_eq!((rig.node.inventory().granted_leases().count(), rig.free(container)), (0, 1));
     rig.finish(container, run, RunEnd::Answered);
     assert_eq!(rig.free(container), 2);
 }
@@ -62,9 +62,9 @@ fn a_renewed_lease_ends_later_than_it_would_have() {
     let RunAnswer::Accepted { run, .. } = rig.run(&spec, 2, container, fence, 1) else { panic!() };
     rig.finish(container, run, RunEnd::Answered);
     rig.pass(5 * SECOND);
-    assert_eq!(rig.node.granted_leases().count(), 1);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 1);
     rig.pass(200 * MS);
-    assert_eq!(rig.node.granted_leases().count(), 0);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 0);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn leases_on_a_dead_container_are_void_at_once() {
     let out = rig.step(Input::ContainerDied { container });
     assert!(noted(&out, |e| matches!(e, Event::LeaseExpired { .. })));
     assert!(removes(&out, container));
-    assert_eq!(rig.node.granted_leases().count(), 0);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 0);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_verdict_of_gossip_ends_no_lease() {
     rig.peer("n2");
     rig.granted(&spec, ASK);
     rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
-    assert_eq!(rig.node.granted_leases().count(), 1);
+    assert_eq!(rig.node.inventory().granted_leases().count(), 1);
 }
 
 #[test]

@@ -17,9 +17,9 @@ fn a_paused_container_is_charged_what_it_holds_and_takes_its_limit_back_before_i
     let (mut pool, [f]) = (Pool::of(1024), functions());
     pool.run(&f);
     pool.pass(12 * SECOND);
-    assert_eq!((pool.states_of(&f), pool.rig.node.memory_used_mb()), (vec![Paused], HELD_MB));
+    assert_eq!((pool.states_of(&f), pool.rig.node.memory().used_mb()), (vec![Paused], HELD_MB));
     let out = pool.rig.invoke(9, &f);
-    assert_eq!((resumes(&out, 1), pool.rig.node.memory_used_mb()), (true, 256));
+    assert_eq!((resumes(&out, 1), pool.rig.node.memory().used_mb()), (true, 256));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_call_does_not_wait_for_the_window_of_an_idle_intent() {
     let (mut pool, [old, new]) = (Pool::of(300), functions());
     pool.run(&old);
     pool.pass(10 * SECOND + MS);
-    assert_eq!(pool.rig.node.intents().len(), 1);
+    assert_eq!(pool.rig.node.inventory().intents().len(), 1);
     pool.call(&new);
     assert_eq!(pool.runs_of(&new), 1);
 }
@@ -244,7 +244,7 @@ fn paused_containers_are_adopted_at_their_charge() {
         rig.step(Input::ContainerAdopted { container: found, paused: found > 1, was_running: false });
     }
     assert_eq!((rig.state(1), rig.state(30)), (Some(Lifecycle::Removing), Some(Paused)), "the first was not paused");
-    assert_eq!(rig.node.memory_used_mb(), 30 * HELD_MB);
+    assert_eq!(rig.node.memory().used_mb(), 30 * HELD_MB);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn peers_hear_how_hard_a_node_pages_and_one_wake_is_no_pressure() {
     let (mut pool, _) = crowded(None);
     let levels = [(3_000, 1), (3_000, 60), (0, 90)].map(|(faults, seconds)| {
         pages(&mut pool, faults, seconds);
-        pool.rig.node.room().paging
+        pool.rig.node.memory().room().paging
     });
     assert_eq!(levels, [0, 2, 0].map(|level| Paging { level, excess: 3 }));
 }
@@ -143,9 +143,9 @@ fn volumes_are_offered_one_in_ten_seconds_and_a_visitor_ends_the_offer() {
     let out = pages(&mut pool, 5_000, 35);
     let volumes = Vec::from_iter(pick!(out, Output::OfferVolume { action, heir } => (action, heir.as_str())));
     assert_eq!(volumes, [(&all[9].action, "n2"), (&all[8].action, "n2")]);
-    assert!(pool.rig.node.offers_volume(&all[9].action));
+    assert!(pool.rig.node.memory().offers_volume(&all[9].action));
     pool.call(&all[9]);
-    assert!(!pool.rig.node.offers_volume(&all[9].action));
+    assert!(!pool.rig.node.memory().offers_volume(&all[9].action));
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn a_restarting_node_serves_the_requests_that_it_has_and_tells_peers_to_wait() {
     let (_, later) = ran(&rig.finish(container, run, RunEnd::Answered)).unwrap();
     let out = rig.finish(container, later, RunEnd::Answered);
     assert!(pick!(out, Output::Drained(end) => end.is_empty()).eq([true]));
-    assert_eq!(rig.node.handed_over(), [container]);
+    assert_eq!(rig.node.inventory().handed_over(), [container]);
 }
 
 #[test]

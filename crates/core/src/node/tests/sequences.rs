@@ -22,7 +22,7 @@ fn a_sequence_takes_places_by_its_size_and_frees_them_once() {
     ask(&mut rig, 1, 201, false).unwrap();
     let number = ask(&mut rig, 2, 0, false).unwrap();
     assert_matches!(ask(&mut rig, 3, 0, true), Err(Refusal::QueueFull { .. }));
-    assert!(!rig.node.owes_record(ActivationId(3)));
+    assert!(!rig.node.activations().owes_record(ActivationId(3)));
     rig.step(Input::SequenceEnded { number });
     rig.step(Input::SequenceEnded { number });
     assert_eq!([4, 5].map(|id| ask(&mut rig, id, 100, false).is_ok()), [true, false]);

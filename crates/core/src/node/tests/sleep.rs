@@ -59,7 +59,7 @@ fn containers_of_four_times_the_memory_resume_together_without_a_wait_or_a_remov
     pool.pass(HOUR);
     all.iter().for_each(|spec| drop(pool.call(spec)));
     assert!(all.iter().all(|spec| pool.runs_of(spec) == 1));
-    assert_eq!((kept(&pool), pool.rig.node.memory_used_mb()), (20, 1024));
+    assert_eq!((kept(&pool), pool.rig.node.memory().used_mb()), (20, 1024));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_paused_container_is_asleep_once_most_of_it_is_in_swap_and_its_resume_is_a_w
         has_event(&out, |event| matches!(event, Event::ContainerAsleep { .. }))
     });
     assert_eq!(falls_asleep, [false, true, false]);
-    assert_eq!((pool.rig.node.sleep_view().sleepers, pool.rig.node.memory_used_mb()), (1, 3));
+    assert_eq!((pool.rig.node.memory().sleep_view().sleepers, pool.rig.node.memory().used_mb()), (1, 3));
     assert!(pool.call(&f).contains(&Output::ResumeContainer { container: 1, is_wake: true }));
 }
 
@@ -104,7 +104,7 @@ fn peers_are_told_that_a_paging_node_has_no_free_memory_and_would_lose_nothing()
     let (mut pool, all) = (with_swap(8192), functions::<10>());
     round(&mut pool, &all);
     pool.pass(HOUR);
-    let room = pool.rig.node.room();
+    let room = pool.rig.node.memory().room();
     assert_matches!(room.fit(256), Fit::Evicts { loss, .. } if loss.0 == 0, "{room:?}");
     assert_eq!(room.fit(2048), Fit::TooSmall);
 }
@@ -167,7 +167,7 @@ fn writes_beyond_their_budget_cost_containers_of_their_size_until_time_has_earne
     let mut write = |written_mb, then_us| {
         pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb, faults: 0 });
         pool.pass(then_us);
-        (kept(&pool), pool.rig.node.sleep_view().lacks_writes)
+        (kept(&pool), pool.rig.node.memory().sleep_view().lacks_writes)
     };
     assert_eq!(write(1_000, SECOND), (20, false), "a sixth of a day's");
     assert_eq!(write(400, SECOND), (18, true));
@@ -190,7 +190,7 @@ fn a_sleeper_is_adopted_asleep() {
     let mut pool = with_swap(4096);
     pool.step(Input::ContainerFound { found: 0, number: 0, spec: spec(1), paused_mb: Some(200), swap_mb: 197 });
     pool.step(Input::ContainerAdopted { container: 1, paused: true, was_running: false });
-    assert_eq!((pool.rig.node.memory_used_mb(), pool.rig.node.sleep_view().sleepers), (3, 1));
+    assert_eq!((pool.rig.node.memory().used_mb(), pool.rig.node.memory().sleep_view().sleepers), (3, 1));
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn each_team_has_its_busy_containers_protected_up_to_its_share_while_another_is_
 /// Carries out all that the node asks for.
 fn page_outs(pool: &mut Pool) -> Vec<(u64, PageOut)> {
     Vec::from_iter(std::iter::from_fn(|| {
-        let (container, what) = pool.rig.node.next_page_out()?;
+        let (container, what) = pool.rig.node.pager().next(pool.rig.node.memory())?;
         pool.step(Input::PagedOut { container, what, has_more: false, blocked_us: 0 });
         Some((container, what))
     }))
@@ -260,10 +260,10 @@ fn while_the_pool_is_large_compressed_starts_go_to_the_disk_and_that_with_the_mo
     round(&mut pool, &all[2..3]);
     pool.step(Input::ZswapMeasured { pool_mb: Some(700) });
     for has_more in [true, false] {
-        assert_eq!(pool.rig.node.next_page_out(), Some((3, PageOut::ZswapToDisk)));
+        assert_eq!(pool.rig.node.pager().next(pool.rig.node.memory()), Some((3, PageOut::ZswapToDisk)));
         pool.step(Input::PagedOut { container: 3, what: PageOut::ZswapToDisk, has_more, blocked_us: SECOND });
     }
-    assert_eq!(pool.rig.node.next_page_out(), Some((5, PageOut::ZswapToDisk)));
+    assert_eq!(pool.rig.node.pager().next(pool.rig.node.memory()), Some((5, PageOut::ZswapToDisk)));
     pool.step(Input::ZswapMeasured { pool_mb: Some(600) });
     assert_eq!(page_outs(&mut pool), []);
 }
@@ -277,7 +277,7 @@ fn a_move_that_finds_the_disk_saturated_puts_the_next_one_off_but_not_the_page_o
     round(&mut pool, &all[5..]);
     assert_eq!(page_outs(&mut pool), [(6, PageOut::StartToDisk)]);
     pool.pass(60 * SECOND);
-    assert_matches!(pool.rig.node.next_page_out(), Some((_, PageOut::ZswapToDisk)));
+    assert_matches!(pool.rig.node.pager().next(pool.rig.node.memory()), Some((_, PageOut::ZswapToDisk)));
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn a_container_that_keeps_touching_its_pages_gives_only_its_size_for_headroom() 
     pool.pass(2 * SECOND);
     let charge_mb = pool.rig.node.pool[1].charge_mb;
     let steps = (0..1000).map_while(|_| {
-        let (container, what) = pool.rig.node.next_page_out()?;
+        let (container, what) = pool.rig.node.pager().next(pool.rig.node.memory())?;
         Some(pool.step(Input::PagedOut { container, what, has_more: true, blocked_us: 0 }))
     });
     assert_eq!(steps.count() as u64, charge_mb.div_ceil(PageOut::HEADROOM_MB));

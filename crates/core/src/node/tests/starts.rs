@@ -69,7 +69,7 @@ fn starts_never_take_more_memory_than_the_limit() {
     for (id, spec) in actions("ns", 5).iter().enumerate() {
         rig.invoke(id as u128, spec);
     }
-    assert_eq!(rig.node.memory_used_mb(), 512);
+    assert_eq!(rig.node.memory().used_mb(), 512);
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
 fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
     let (mut rig, [first, second]) = with_asker(full());
     invoke_new(&mut rig);
-    let round = rig.node.intents().iter().find(|i| i.notice.urgent).unwrap().notice.round;
+    let round = rig.node.inventory().intents().iter().find(|i| i.notice.urgent).unwrap().notice.round;
     let from = NodeId::new("n2");
     rig.step(Input::VetoReceived {
         from,
@@ -210,7 +210,7 @@ fn a_used_container_is_no_victim() {
     rig.step(Input::ResumeEnded { container: first, ok: true });
     rig.reserve(&named("ns", "second", 1), Ask { wait_us: SECOND, ..ASK });
     rig.step(Input::ResumeEnded { container: second, ok: true });
-    assert_eq!((rig.node.running(), rig.node.granted_leases().count()), (1, 1));
+    assert_eq!((rig.node.inventory().running(), rig.node.inventory().granted_leases().count()), (1, 1));
     let mut out = rig.invoke(2, &named("ns", "new", 1));
     out.extend(rig.pass(5 * SECOND));
     assert_eq!(evicted(&out), []);
@@ -224,9 +224,9 @@ fn a_failed_start_gives_its_memory_back_when_the_engine_has_removed_it() {
     let failure = crate::input::StartFailure::Engine;
     let out = rig.step(Input::ContainerFailed { container, failure });
     assert!(removes(&out, container));
-    assert_eq!(rig.node.memory_used_mb(), 256);
+    assert_eq!(rig.node.memory().used_mb(), 256);
     rig.step(Input::RemoveEnded { container });
-    assert_eq!(rig.node.memory_used_mb(), 0);
+    assert_eq!(rig.node.memory().used_mb(), 0);
 }
 
 #[test]
@@ -313,5 +313,5 @@ fn who_is_waited_for_at_a_peer_is_not_refused_for_want_of_memory_here() {
     .unwrap();
     assert_eq!(refused(&rig.pass(SECOND + 100 * MS)), []);
     rig.grant_held(&reserve, 1);
-    assert_eq!((rig.node.queued(), rig.node.running()), (0, 1));
+    assert_eq!((rig.node.activations().queued(), rig.node.inventory().running()), (0, 1));
 }

@@ -44,7 +44,7 @@ fn a_request_of_unknown_outcome_is_not_sent_again_and_a_refused_one_waits_again(
     for (end, queued) in [(RemoteEnd::Unknown, 0), (RemoteEnd::Refused(RunRefusal::Retiring), 1)] {
         let (mut rig, _, run) = Rig::without_memory().with_request_sent();
         let out = rig.step(Input::RunAnswered { request: run.request.clone(), end });
-        assert_eq!((sent_run(&out), rig.node.queued()), (None, queued));
+        assert_eq!((sent_run(&out), rig.node.activations().queued()), (None, queued));
         assert_eq!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), queued == 0);
     }
 }
@@ -106,7 +106,7 @@ fn an_update_cuts_streams_in_the_second_half_of_the_grace_and_requests_outwait_i
     let (mut rig, spec, container, run) = with_room_for_one().with_stream(2);
     rig.invoke(2, &newer(&spec));
     let (first, second) = (rig.pass(10 * SECOND), rig.pass(10 * SECOND));
-    assert_eq!((cuts(&first), cuts(&second), rig.node.queued()), (vec![], vec![Cut::Grace], 1));
+    assert_eq!((cuts(&first), cuts(&second), rig.node.activations().queued()), (vec![], vec![Cut::Grace], 1));
     rig.finish(container, run, RunEnd::Answered);
     assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
 }

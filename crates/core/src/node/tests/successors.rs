@@ -50,7 +50,7 @@ fn a_draining_container_serves_peers_until_its_successor_is_warm_and_runs_cancel
     let heir = asked(&out)[0].0.clone();
     let (_, run) = granted_with_run(rig.reserve(&spec(1), Ask { run: Some(1), ..ASK }));
     rig.finish(container, run, RunEnd::Answered);
-    assert_eq!(rig.node.intents().len(), 1);
+    assert_eq!(rig.node.inventory().intents().len(), 1);
     vetoing(&mut rig, out, 20);
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
     rig.advert(heir.as_str(), &spec(1), FREE);

@@ -63,7 +63,9 @@ fn a_hold_outlasts_a_new_revision_and_its_end_brings_the_container_back() {
 fn a_hold_neither_begins_during_a_switch_nor_ends_it() {
     let (mut rig, container) = switching();
     let action = service(80).action.clone();
-    assert!(!removes(&rig.step(Input::HoldBegan { spec: service(80) }), container) && !rig.node.holds(&action));
+    assert!(
+        !removes(&rig.step(Input::HoldBegan { spec: service(80) }), container) && !rig.node.inventory().holds(&action)
+    );
     assert_eq!(starts(&rig.step(Input::HoldEnded { action })), 0);
 }
 
@@ -140,7 +142,7 @@ fn a_service_can_leave_a_node_that_is_too_small_for_its_new_revision() {
 #[test]
 fn a_switch_whose_permit_never_comes_lapses_and_says_so() {
     let mut rig = Unpermitted::new().rig;
-    let out = rig.pass(rig.node.exit_patience_us(&service(80)) + SECOND);
+    let out = rig.pass(rig.node.cfg().exit_patience_us(&service(80)) + SECOND);
     assert!(out.iter().any(|output| matches!(output, Output::TrialLapsed { lapse: TrialLapse::NoPermit, .. })));
     assert_eq!(starts(&out), 0);
 }

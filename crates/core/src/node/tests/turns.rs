@@ -105,8 +105,8 @@ fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_q
     let carried = reserved(&rig.invoke(1, &spec)).unwrap();
     assert_eq!(carried.run, Some(attempt(1)));
     rig.invoke_sized(2, &spec, 100_000);
-    assert_eq!(rig.node.queued(), 1);
+    assert_eq!(rig.node.activations().queued(), 1);
     let request = carried.request.clone();
     rig.step(Input::ReserveDenied { request, denial: Denial::StillComing });
-    assert_eq!(rig.node.queued(), 2);
+    assert_eq!(rig.node.activations().queued(), 2);
 }

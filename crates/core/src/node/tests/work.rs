@@ -33,7 +33,8 @@ impl Rig {
     fn computes(&mut self, container: u64, percent: u32, seconds: u32) {
         for _ in 0..seconds {
             self.pass(SECOND);
-            let measured = self.node.measured_containers().contains(&container).then_some((container, percent));
+            let measured =
+                self.node.inventory().measured_containers().contains(&container).then_some((container, percent));
             let containers = Vec::from_iter(measured);
             self.step(Input::ProcessorsUsed(ProcessorUse { busy_percent: 10, available_percent: 200, containers }));
             self.step(Input::PeriodBegan);

@@ -1,10 +1,13 @@
 //! An action's containers in the whole mesh: which peers have some, and whether there may be more.
 
+use std::sync::Arc;
+
 use crate::config::Config;
 use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionHash, NodeId};
+use crate::ids::{ActionHash, ActionSpec, NodeId};
 use crate::node::Action;
 use crate::node::action::Actions;
+use crate::node::calls::causes::hopeless;
 use crate::node::membership::absences::Absences;
 use crate::node::views::{Costs, Hosts};
 use crate::output::{Advert, LocalData};
@@ -15,7 +18,8 @@ use crate::quota::Quotas;
 use crate::time::Time;
 
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Copies<'n> {
+#[expect(missing_debug_implementations, reason = "it only borrows the node's parts")]
+pub struct Copies<'n> {
     pub(in crate::node) now: Time,
     pub(in crate::node) cfg: &'n Config,
     pub(in crate::node) actions: &'n Actions,
@@ -152,5 +156,14 @@ impl<'n> Copies<'n> {
 
     pub(in crate::node) fn has_copy(&self, hash: ActionHash) -> bool {
         self.adverts_of(hash).any(|advert| advert.has_copy())
+    }
+
+    /// Whether a call of the action would be refused at once.
+    pub fn is_hopeless(&self, spec: &Arc<ActionSpec>) -> bool {
+        hopeless(&Action::new(spec.clone(), spec.action_hash()), *self).is_some()
+    }
+
+    pub(in crate::node) fn is_starting_at_peer(&self, action: &Action) -> bool {
+        self.owners(action).any(|(_, advert)| advert.starting > 0)
     }
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use crate::copies;
 use crate::fitness::Verdicts;
-use crate::ids::{ActionHash, ActionSpec, NodeId};
+use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId};
 use crate::mutations::{Mutation, on};
-use crate::node::action::Action;
+use crate::node::action::{Action, Actions};
 use crate::parts::peer_view::{Peer, PeerView};
 use crate::placement::{Profile, Wishes};
 use crate::pressure::{Paging, Pressure};
@@ -24,7 +24,8 @@ const BYTES_PER_US: u64 = 100;
 pub(in crate::node) const LONGEST_FETCH_US: Micros = 3_600 * SECOND;
 
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Hosts<'n> {
+#[expect(missing_debug_implementations, reason = "it only borrows the node's parts")]
+pub struct Hosts<'n> {
     pub(in crate::node) id: &'n NodeId,
     pub(in crate::node) profile: &'n Profile,
     pub(in crate::node) is_draining: bool,
@@ -33,7 +34,7 @@ pub(in crate::node) struct Hosts<'n> {
     pub(in crate::node) peers: &'n PeerView,
     pub(in crate::node) quotas: &'n Quotas,
     pub(in crate::node) verdicts: &'n Verdicts,
-    pub(in crate::node) missing_bytes: &'n BTreeMap<String, u64>,
+    pub(in crate::node) missing_bytes: &'n MissingBytes,
 }
 
 impl<'n> Hosts<'n> {
@@ -128,7 +129,7 @@ impl<'n> Hosts<'n> {
     pub(in crate::node) fn fetch_us(&self, node: &NodeId, spec: &ActionSpec) -> Micros {
         let missing = spec.constraints.bundles.iter().map(|bundle| {
             if node == self.id
-                && let Some(measured) = self.missing_bytes.get(&bundle_key(spec.action.namespace(), &bundle.hash))
+                && let Some(measured) = self.missing_bytes.0.get(&bundle_key(spec.action.namespace(), &bundle.hash))
             {
                 *measured
             } else if self.likely_has(node, spec) {
@@ -154,15 +155,21 @@ impl<'n> Hosts<'n> {
     }
 
     /// The profiles of this node and of the live peers. A peer has none until gossip has brought it.
-    pub(in crate::node) fn profiles(self) -> impl Iterator<Item = (&'n NodeId, Option<&'n Profile>)> {
+    pub fn profiles(self) -> impl Iterator<Item = (&'n NodeId, Option<&'n Profile>)> {
         self.peers.live().map(|(name, peer)| (name, peer.profile.as_deref())).chain([(self.id, Some(self.profile))])
     }
 
-    pub(in crate::node) fn wishes(&self, spec: &'n ActionSpec) -> Wishes<'n> {
+    pub fn wishes(&self, spec: &'n ActionSpec) -> Wishes<'n> {
         Wishes { spec, of_namespace: self.quotas.limits(spec.action.namespace()).map_or(&[], |limits| &limits.require) }
     }
 
     /// Whether this node is in touch with most members, the dead and stopped ones included.
+    /// The memory that the action may use, if this node is dedicated to others.
+    pub(in crate::node) fn open_mb(&self, name: &ActionId, actions: &Actions) -> Option<u64> {
+        self.profile.dedication.as_ref()?;
+        self.profile.open_mb(self.wishes(&actions.get(name)?.spec))
+    }
+
     pub(in crate::node) fn has_majority(&self) -> bool {
         let members = self.quotas.members();
         let side = members.live().filter(|member| !self.verdicts.out_of_touch.contains(member));
@@ -183,8 +190,30 @@ impl<'n> Hosts<'n> {
     pub(in crate::node) fn trades_offers(&self) -> bool {
         self.profile.takes_offers && !self.is_draining
     }
+
+    /// Whether the containers of this node or of a peer often wait for a page.
+    pub fn is_paging(&self, node: &NodeId) -> bool {
+        let paging = if node == self.id { Some(self.paging) } else { self.peers.get(node).map(|it| it.room.paging) };
+        paging.is_some_and(|paging| paging.level > 0)
+    }
 }
 
-pub(in crate::node) fn bundle_key(namespace: &str, name: &str) -> String {
+fn bundle_key(namespace: &str, name: &str) -> String {
     format!("{namespace}/{name}")
+}
+
+/// What this node lacks of each bundle, by namespace and hash.
+#[derive(Debug, Clone, Default)]
+pub(in crate::node) struct MissingBytes(BTreeMap<String, u64>);
+
+impl MissingBytes {
+    /// Beyond so many bundles, this node guesses for itself as for a peer.
+    const MOST_BUNDLES: usize = 4096;
+
+    pub(in crate::node) fn note(&mut self, namespace: &str, hash: &str, bytes: u64) {
+        self.0.insert(bundle_key(namespace, hash), bytes);
+        if self.0.len() > Self::MOST_BUNDLES {
+            self.0.pop_first();
+        }
+    }
 }

@@ -42,7 +42,8 @@ const SPARE_IN_USE_DIVISOR: u64 = 2;
 const SLOW_EXIT_US: Micros = SECOND;
 
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Memory<'n> {
+#[expect(missing_debug_implementations, reason = "it only borrows the node's parts")]
+pub struct Memory<'n> {
     pub(in crate::node) id: &'n NodeId,
     pub(in crate::node) now: Time,
     pub(in crate::node) cfg: &'n Config,
@@ -87,7 +88,7 @@ pub(in crate::node) struct Survey {
 }
 
 impl<'n> Memory<'n> {
-    pub(in crate::node) fn room(&self) -> Room {
+    pub fn room(&self) -> Room {
         Room { pressure: self.processors.pressure, ..self.room_for(None) }
     }
 
@@ -336,5 +337,19 @@ impl<'n> Memory<'n> {
     /// Charges include headroom, so the kernel must also have begun to page.
     pub(in crate::node) fn is_overfilled(&self) -> bool {
         self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg.memory_mb && self.pool.swap_mb() > 0
+    }
+
+    /// The sum of the containers' charges, without what is in swap or would go there.
+    pub fn used_mb(&self) -> u64 {
+        self.pool.charged_mb().saturating_sub(self.pool.swap_mb()).min(self.cfg.memory_mb)
+    }
+
+    /// How many stem cells are ready, and what all are charged.
+    pub fn cells(&self) -> (usize, u64) {
+        (self.cells.ready(), self.cells.charged_mb())
+    }
+
+    pub fn is_saturated(&self) -> bool {
+        self.processors.is_saturated()
     }
 }

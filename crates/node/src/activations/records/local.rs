@@ -45,7 +45,7 @@ impl Records {
         Ok(match wanted {
             Wanted::Record(id) => {
                 // Check this first: an activation that ends in between then has its record in the store.
-                let is_pending = self.context.driver().look(|core| core.owes_record(id));
+                let is_pending = self.context.driver().look(|core| core.activations().owes_record(id));
                 match self.get(namespace, &id.to_string()).await? {
                     Some(record) => Found::Record(record),
                     None if is_pending => Found::Unfinished,
@@ -90,7 +90,7 @@ impl Records {
                 && filter.name.as_ref().is_none_or(|name| name == action.name())
         };
         let now_ms = self.context.driver().clock.wall_ms();
-        let views = self.context.driver().look(|core| core.unfinished(ids, filter.limit, wanted));
+        let views = self.context.driver().look(|core| core.activations().unfinished(ids, filter.limit, wanted));
         let line = |view: embermesh_core::node::UnfinishedView| {
             let (namespace, name) = (view.action.namespace().to_owned(), view.action.name().to_owned());
             let state = if view.runs_at.is_some() { UnfinishedState::Running } else { UnfinishedState::Waiting };

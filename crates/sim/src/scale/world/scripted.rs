@@ -84,7 +84,7 @@ impl World<'_> {
     pub(super) fn boot(&mut self, host: usize) {
         let next = Host::new(host, Epoch(self.now), self.hosts[host].config.clone(), self.setting);
         let last = std::mem::replace(&mut self.hosts[host], next);
-        self.memory_mb -= last.node.memory_used_mb();
+        self.memory_mb -= last.node.memory().used_mb();
         let [own, others] = [true, false].map(|own| last.node.prices().quotes(own));
         self.step(host, Input::PricesRecalled { own, others });
         for peer in self.peers_of(host) {

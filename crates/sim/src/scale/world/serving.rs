@@ -32,7 +32,7 @@ impl World<'_> {
         let Some(mut used) = self.servers.as_mut().map(|servers| servers.measure(self.now, host, SECOND)) else {
             return;
         };
-        let wanted = self.hosts[host].node.measured_containers();
+        let wanted = self.hosts[host].node.inventory().measured_containers();
         used.containers.retain(|(number, _)| wanted.contains(number));
         self.step(host, Input::ProcessorsUsed(used));
         self.after(SECOND, Event::Measure { host });

@@ -1,0 +1,172 @@
+//! What the driver, people's tables and tests ask about this node's containers, leases and intents.
+
+use crate::container::{Container, Lifecycle};
+use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RunId};
+use crate::node::action::Actions;
+use crate::node::membership::drain::Drain;
+use crate::node::membership::successions::Successions;
+use crate::node::views::Memory;
+use crate::output::IntentNotice;
+use crate::parts::heard_intents::HeardIntents;
+use crate::parts::held_leases::{HeldLeases, LeaseKey};
+use crate::parts::pool::ContainerPool;
+use crate::time::{Micros, Time};
+
+/// The most containers of each kind, with and without requests, whose processor time is measured.
+const MOST_MEASURED: usize = 128;
+
+/// A lease, held by this node or granted by it.
+#[derive(Debug, Clone)]
+pub struct LeaseView {
+    pub owner: NodeId,
+    pub holder: NodeId,
+    pub container: ContainerId,
+    pub action: ActionId,
+    pub fence: Fence,
+    pub slots: u32,
+    pub running: u32,
+    /// Until this node stops using it, or takes the slots back.
+    pub expires_in_us: Micros,
+}
+
+/// An intent, own or heard of.
+#[derive(Debug, Clone)]
+pub struct IntentView {
+    pub notice: IntentNotice,
+    pub action: Option<ActionId>,
+    pub closes_in_us: Micros,
+    pub vetoes: Vec<(NodeId, Micros)>,
+}
+
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "it only borrows the node's parts")]
+pub struct Inventory<'n> {
+    pub(in crate::node) epoch: Epoch,
+    pub(in crate::node) now: Time,
+    pub(in crate::node) pool: &'n ContainerPool,
+    pub(in crate::node) actions: &'n Actions,
+    pub(in crate::node) held: &'n HeldLeases,
+    pub(in crate::node) heard: &'n HeardIntents,
+    pub(in crate::node) drain: &'n Drain,
+    pub(in crate::node) successions: &'n Successions,
+    pub(in crate::node) memory: Memory<'n>,
+}
+
+impl<'n> Inventory<'n> {
+    /// Actions that this node still has something to do with.
+    pub fn known_actions(self) -> impl Iterator<Item = &'n ActionId> {
+        self.actions.keys()
+    }
+
+    pub fn held_leases(self) -> impl Iterator<Item = LeaseView> {
+        self.held.iter().map(move |(LeaseKey { owner, fence }, lease)| LeaseView {
+            owner: owner.clone(),
+            holder: self.memory.id.clone(),
+            container: lease.container.clone(),
+            action: lease.action.clone(),
+            fence: *fence,
+            slots: lease.slots,
+            running: lease.running,
+            expires_in_us: lease.expires_at.since(self.now),
+        })
+    }
+
+    pub fn granted_leases(self) -> impl Iterator<Item = LeaseView> {
+        self.pool.iter().flat_map(move |(number, container)| {
+            container.leases().iter().map(move |(fence, lease)| LeaseView {
+                owner: self.memory.id.clone(),
+                holder: lease.holder.clone(),
+                container: self.container_id(number),
+                action: container.action.clone(),
+                fence: *fence,
+                slots: lease.slots,
+                running: lease.running,
+                expires_in_us: lease.expires_at.since(self.now),
+            })
+        })
+    }
+
+    pub fn intents(&self) -> Vec<IntentView> {
+        let own = self.pool.iter().filter_map(|(number, container)| {
+            let intent = container.intent.as_ref()?;
+            Some(IntentView {
+                notice: IntentNotice {
+                    container: self.container_id(number),
+                    hash: ActionHash::of(&container.action, &container.revision),
+                    round: intent.round,
+                    kind: intent.kind,
+                    urgent: intent.urgent(),
+                    window_us: intent.window_us,
+                    last_copy: self.memory.is_last_copy(number),
+                },
+                action: Some(container.action.clone()),
+                closes_in_us: intent.closes_at.since(self.now),
+                vetoes: intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect(),
+            })
+        });
+        let heard = self.heard.open(self.now).map(|h| IntentView {
+            notice: h.notice.clone(),
+            action: self.actions.with_hash(h.notice.hash).map(|a| a.spec.action.clone()),
+            closes_in_us: h.until.since(self.now),
+            vetoes: Vec::new(),
+        });
+        own.chain(heard).collect()
+    }
+
+    /// The runs of an activation in this node's containers of that namespace, whichever node has taken the call.
+    pub fn runs_of(self, namespace: &str, id: ActivationId) -> impl Iterator<Item = (u64, RunId)> {
+        let own = self.pool.active().filter(move |(_, container)| container.action.namespace() == namespace);
+        own.flat_map(move |(number, container)| {
+            container
+                .runs()
+                .iter()
+                .filter(move |(_, run)| run.activation == id && !run.overdue)
+                .map(move |(run, _)| (number, *run))
+        })
+    }
+
+    pub fn running(&self) -> usize {
+        self.pool.containers().map(|c| c.runs().len()).sum()
+    }
+
+    pub fn is_adopting(&self, container: u64) -> bool {
+        self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Adopting)
+    }
+
+    pub fn is_paused(&self, container: u64) -> bool {
+        self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Paused)
+    }
+
+    /// Containers that stay for the next life of this node: nothing runs in them.
+    pub fn handed_over(&self) -> Vec<u64> {
+        let kept = self.pool.iter().filter(|(_, container)| self.drain.is_handed_over(container));
+        kept.map(|(number, _)| number).collect()
+    }
+
+    /// Whether slow work holds a restart up, so that services still take new requests.
+    pub fn holds_restart_up(&self) -> bool {
+        self.drain.holds_restart_up()
+    }
+
+    /// Whether a container serves until its successor is warm, and the peer that starts it, once one is chosen.
+    pub fn awaited_successor(&self, number: u64) -> Option<Option<&'n NodeId>> {
+        self.successions.has(number).then(|| self.successions.heir(number).map(|heir| &heir.peer))
+    }
+
+    /// The containers whose processor time the next [`ProcessorUse`](crate::pressure::ProcessorUse) should have.
+    pub fn measured_containers(&self) -> Vec<u64> {
+        let is_loaded = |c: &Container| c.is_under_load(self.now, self.memory.processors);
+        let loaded = self.pool.active().filter(|(_, container)| is_loaded(container));
+        let others = self.pool.active().filter(|(_, c)| c.may_work(self.now, self.memory.cfg) && !is_loaded(c));
+        loaded.take(MOST_MEASURED).chain(others.take(MOST_MEASURED)).map(|(number, _)| number).collect()
+    }
+
+    /// Whether the service is in a hold: a switch without a trial.
+    pub fn holds(&self, name: &ActionId) -> bool {
+        self.actions.is_held(name)
+    }
+
+    fn container_id(&self, number: u64) -> ContainerId {
+        ContainerId { owner: self.memory.id.clone(), epoch: self.epoch, number }
+    }
+}
