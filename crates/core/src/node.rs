@@ -4,7 +4,7 @@
 //!
 //! | module | subject |
 //! | --- | --- |
-//! | `inputs`, `timers` | the rule that each input and each timer goes to |
+//! | `inputs`, `timers` | what each input and each timer does: a short step, or a call of its rule |
 //! | `leases` | slots that this node lends to peers, and those that it holds there |
 //! | `intents` | announcements of pauses and removals, and their vetoes |
 //! | `pool` | own containers: their starts, their memory, and which of them make room |

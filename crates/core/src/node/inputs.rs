@@ -34,12 +34,12 @@ impl Node {
             Input::InvokeCancelled { activation } => self.queueing().cancel(activation),
             Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),
             Input::VetoRequested { container, round, hold_us } => {
-let hold_us = hold_us.unwrap_or(Micros::MAX);
-self.send_veto(&container, round, Veto { hold_us, reason: VetoReason::Operator });
-}
+                let hold_us = hold_us.unwrap_or(Micros::MAX);
+                self.send_veto(&container, round, Veto { hold_us, reason: VetoReason::Operator });
+            }
             Input::ReleaseRequested { owner, fence } => self.holder().release(&owner, fence),
             Input::DrainRequested { .. } if self.drain.ends_process() => {}
-Input::DrainRequested { deadline_us, force } => self.drain_to(deadline_us, Way::Drain { force }, force),
+            Input::DrainRequested { deadline_us, force } => self.drain_to(deadline_us, Way::Drain { force }, force),
             Input::UndrainRequested => self.handle_undrain(),
             Input::StopRequested { deadline_us, force } => self.drain_to(deadline_us, Way::Stop, force),
             Input::HandOverRequested { deadline_us, with_services } => {
@@ -47,14 +47,16 @@ Input::DrainRequested { deadline_us, force } => self.drain_to(deadline_us, Way::
             }
             Input::ActionChanged { spec } => self.handle_changed(spec),
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
-            Input::StepExpected { after, next } => self.handle_expected(next, step_in_us(&after, self.costs()), VetoReason::Sequence),
+            Input::StepExpected { after, next } => {
+                self.handle_expected(next, step_in_us(&after, self.costs()), VetoReason::Sequence)
+            }
             Input::TrialBegan { spec, containers } => self.handle_deployment(None, &spec, containers),
             Input::SwitchBegan { old, new } => self.handle_deployment(Some(old), &new, 0),
             Input::HoldBegan { spec } => {
-self.learn_spec(spec.clone());
-self.touch(&spec.action);
-self.begin_switch(&spec.action, None);
-}
+                self.learn_spec(spec.clone());
+                self.touch(&spec.action);
+                self.begin_switch(&spec.action, None);
+            }
             Input::HoldEnded { action } if self.actions.is_held(&action) => self.end_switch(&action),
             Input::HoldEnded { .. } => {}
             Input::TrialCancelled { trial } => self.end_trial(&trial),
@@ -66,9 +68,9 @@ self.begin_switch(&spec.action, None);
             Input::CallEnded { namespace, call, mb_ms } => self.quotas.on_call_end(&namespace, call, mb_ms),
             Input::QuotaReceived(message) => self.quotas.on_message(*message),
             Input::UsageRequested => {
-self.pool.read_meters(&mut self.env.usage, self.now);
-self.env.effects.emit(Output::Usage(Box::new(std::mem::take(&mut self.env.usage))));
-}
+                self.pool.read_meters(&mut self.env.usage, self.now);
+                self.env.effects.emit(Output::Usage(Box::new(std::mem::take(&mut self.env.usage))));
+            }
             Input::MembersRecalled { members } => {
                 self.quotas.recall(members);
                 self.timers.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
@@ -83,20 +85,24 @@ self.env.effects.emit(Output::Usage(Box::new(std::mem::take(&mut self.env.usage)
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
             Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
-            Input::PeerHealth { peer, epoch, .. } | Input::FailedStartsReceived { peer, epoch, .. } if !self.peers.is_heard(&peer, epoch) => {}
-Input::PeerHealth { peer, health, .. } => self.change_fitness(|fitness| fitness.on_report(&peer, *health)),
-Input::FailedStartsReceived { peer, epoch, hashes } => self.env.failed_starts.on_report(peer, epoch, hashes),
-Input::PeriodBegan => self.handle_period(),
-Input::ProbeAnswered { probe, epoch } if !self.peers.is_heard(&probe.to, epoch) => {}
-Input::ProbeAnswered { probe, .. } => self.change_fitness(|fitness| fitness.on_answer(&probe)),
+            Input::PeerHealth { peer, epoch, .. } | Input::FailedStartsReceived { peer, epoch, .. }
+                if !self.peers.is_heard(&peer, epoch) => {}
+            Input::PeerHealth { peer, health, .. } => self.change_fitness(|fitness| fitness.on_report(&peer, *health)),
+            Input::FailedStartsReceived { peer, epoch, hashes } => {
+                self.env.failed_starts.on_report(peer, epoch, hashes)
+            }
+            Input::PeriodBegan => self.handle_period(),
+            Input::ProbeAnswered { probe, epoch } if !self.peers.is_heard(&probe.to, epoch) => {}
+            Input::ProbeAnswered { probe, .. } => self.change_fitness(|fitness| fitness.on_answer(&probe)),
             Input::PeerSuspected { peer } => self.fitness.suspect(&peer),
-            Input::PeerUnheard { peer, .. } if peer == self.id || self.peers.get(&peer).is_some_and(|it| it.is_heard) => {}
-Input::PeerUnheard { peer, hears } => self.change_fitness(|fitness| fitness.on_unheard(peer, hears)),
+            Input::PeerUnheard { peer, .. }
+                if peer == self.id || self.peers.get(&peer).is_some_and(|it| it.is_heard) => {}
+            Input::PeerUnheard { peer, hears } => self.change_fitness(|fitness| fitness.on_unheard(peer, hears)),
             Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
             Input::ProcessorsUsed(measured) => self.handle_processor_use(&measured),
             // A host that never had the runtime is not sick.
-Input::RuntimeChecked { label, .. } if !self.profile().has(label) => {}
-Input::RuntimeChecked { label, works } => self.change_fitness(|fitness| fitness.on_runtime(label, works)),
+            Input::RuntimeChecked { label, .. } if !self.profile().has(label) => {}
+            Input::RuntimeChecked { label, works } => self.change_fitness(|fitness| fitness.on_runtime(label, works)),
             Input::ReadinessChecked { container, outcome } => self.handle_readiness(container, outcome),
             Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
                 self.on_advert(peer, epoch, slot, hash, advert)
@@ -112,10 +118,15 @@ Input::RuntimeChecked { label, works } => self.change_fitness(|fitness| fitness.
             }
             Input::NoticeReceived(notice) => self.env.effects.emit(self.notices.on_notice(notice, self.now)),
             Input::DemandReceived(demand) => self.on_demand(demand),
-            Input::ReserveGranted { request, .. } | Input::ReserveDenied { request, .. } | Input::ReserveFailed { request, .. } | Input::ReserveWithdrawn { request } | Input::LinkBroke { request } | Input::RunAnswered { request, .. }
-// The request is of an earlier life of this node.
-if request.epoch != self.epoch => {}
-Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
+            // The request is of an earlier life of this node.
+            Input::ReserveGranted { request, .. }
+            | Input::ReserveDenied { request, .. }
+            | Input::ReserveFailed { request, .. }
+            | Input::ReserveWithdrawn { request }
+            | Input::LinkBroke { request }
+            | Input::RunAnswered { request, .. }
+                if request.epoch != self.epoch => {}
+            Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
             Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
             Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
             Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
@@ -123,17 +134,17 @@ Input::ReserveGranted { request, granted } => self.on_granted(&request, granted)
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
             Input::RecallReceived(recall) => self.holder().on_recall(recall),
             Input::NoticeAnswered { hash, advice } => {
-if let Some(Action { home: HomeStep::Asked { .. }, spec, .. }) = self.actions.with_hash(hash) {
-self.follow_advice(&spec.action.clone(), advice);
-}
-}
+                if let Some(Action { home: HomeStep::Asked { .. }, spec, .. }) = self.actions.with_hash(hash) {
+                    self.follow_advice(&spec.action.clone(), advice);
+                }
+            }
             Input::DemandAnswered { hash, more } => self.add_containers(hash, more),
             Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
             Input::CellRemoved { cell } => {
-self.cells.remove(cell);
-self.env.memory_moved = true;
-self.take_cell_steps(CellSteps::wake_at(self.now));
-}
+                self.cells.remove(cell);
+                self.env.memory_moved = true;
+                self.take_cell_steps(CellSteps::wake_at(self.now));
+            }
             Input::BundleMeasured { namespace, hash, missing_bytes } => {
                 self.env.missing_bytes.note(&namespace, &hash, missing_bytes)
             }
@@ -165,9 +176,9 @@ self.take_cell_steps(CellSteps::wake_at(self.now));
             }
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFailed { container, run, failure } => {
-self.pool.change(container, |it| it.note_failed(run, failure, self.now));
-self.follow_vitals(container);
-}
+                self.pool.change(container, |it| it.note_failed(run, failure, self.now));
+                self.follow_vitals(container);
+            }
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
             Input::BusyBegan { container } => self.handle_busy_began(container),
             Input::BusyEnded { container } => self.handle_busy_ended(container),
@@ -176,16 +187,16 @@ self.follow_vitals(container);
             Input::Transferred(stream) => self.handle_streamed(stream, StreamKind::Transfer),
             Input::CommandRuns(stream) => self.handle_streamed(stream, StreamKind::Command),
             Input::ConnectionOpened { container } => {
-self.pool.change(container, |it| it.connections += 1);
-self.touch_container(container);
-}
+                self.pool.change(container, |it| it.connections += 1);
+                self.touch_container(container);
+            }
             Input::ConnectionClosed { container } => self.handle_connection_closed(container),
             Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
             Input::OthersWait { container } => {
-if self.pool.get_mut(container).is_some_and(|it| it.call_for_nap(self.now)) {
-self.review_pause(container);
-}
-}
+                if self.pool.get_mut(container).is_some_and(|it| it.call_for_nap(self.now)) {
+                    self.review_pause(container);
+                }
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The owner's side of intents: it wants to pause, page out or remove a container, and counts the peers' vetoes.
+//! The owner's side of intents: it wants to pause or remove a container, and counts the peers' vetoes.
 //!
 //! Silence is not consent: safety rests on the owner's own table, looked at again in the step that commits.
 //!

@@ -19,8 +19,7 @@ use crate::actions::registry::entity::Action;
 #[derive(Default)]
 pub(super) struct Unguarded(Mutex<BTreeMap<u64, Arc<Action>>>);
 
-const MEND: &str =
-    "CHANGELOG.md#strict-limits says what to do if a guard stops it. Its next deployment ends this warning";
+const MEND: &str = "CHANGELOG.md#strict-limits says what to do if a guard stops it. Its next deployment ends this warning, and so does a restart of the agent once it has them";
 
 impl Unguarded {
     pub(super) fn note(&self, container: u64, entry: Arc<Action>) {

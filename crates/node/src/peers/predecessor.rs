@@ -3,8 +3,8 @@
 //! Version 0.6 has no protocol number. It tells what a peer can do from flags and labels, and takes a missing one for a
 //! sign of an ancient peer. So they are sent as constants.
 //!
-//! These go with it: session 0 of `write_part`, `Extras::age_marks`, the `None` of `unkept_paths_at`, and in the engine
-//! `Reached::asks_plainly` and `Terms::unused`.
+//! These go with it: session 0 of `write_part`, `Extras::age_marks`, the `None` of `unkept_paths_at`, the label without a hash
+//! in `Registry::is_current`, and in the engine `Reached::asks_plainly` and `Terms::unused`.
 
 use embermesh_core::placement::Profile;
 use embermesh_proto::v1;

@@ -31,7 +31,7 @@ impl Node {
         if self.pool[number].veto(self.now, self.cfg()).is_some() {
             self.object_to_round(number);
         }
-        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.note_work(number);
         self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
         self.review_exit(number);
         self.arm_idle(number);
@@ -57,7 +57,7 @@ impl Node {
         if has_vetoed && container.state() == Lifecycle::Warm {
             container.idle_since = self.now;
         }
-        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.note_work(number);
         self.arm_idle(number);
         self.end_if_retired(number);
     }
@@ -69,7 +69,7 @@ impl Node {
         let held_until = container.work.0.bound(self.cfg()).min(self.now + self.cfg().max_hold_us.max(SECOND));
         self.note(Event::ProgramVetoed { container: number, action: container.action.clone(), reason });
         self.pool.change(number, |container| container.work.0.held_until = held_until);
-        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.note_work(number);
         self.arm_idle(number);
         true
     }
@@ -127,8 +127,12 @@ impl Node {
         if self.now < ends_at {
             self.timers.arm(ends_at, Timer::WorkEnd(number));
         }
-        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+        self.note_work(number);
         self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
+    }
+
+    pub(in crate::node) fn note_work(&mut self, number: u64) {
+        self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
     }
 }
 

@@ -1,5 +1,4 @@
-//! Starts that wait for large code, and how much of it this node lacks. The fetch is kept out of the action's price;
-//! `views::hosts` estimates it for each node.
+//! Starts that wait for large code. The fetch is kept out of the action's price; `views::hosts` estimates it for each node.
 
 use crate::container::{Container, Lifecycle};
 use crate::node::Node;

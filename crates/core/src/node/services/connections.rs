@@ -42,7 +42,7 @@ impl Node {
             let is_unread = at >= container.work.0.paused_at || (was_asked && owes);
             if container.note_talk(at, was_asked, &self.env.cfg) {
                 self.object_to_round(number);
-                self.pool.change(number, |it| it.note_work(number, &self.env.cfg, &mut self.env.effects));
+                self.note_work(number);
                 self.arm_idle(number);
             } else if is_paused && is_unread {
                 container.work.0.call = Some(Call::Bytes);

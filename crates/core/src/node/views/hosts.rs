@@ -163,13 +163,13 @@ impl<'n> Hosts<'n> {
         Wishes { spec, of_namespace: self.quotas.limits(spec.action.namespace()).map_or(&[], |limits| &limits.require) }
     }
 
-    /// Whether this node is in touch with most members, the dead and stopped ones included.
     /// The memory that the action may use, if this node is dedicated to others.
     pub(in crate::node) fn open_mb(&self, name: &ActionId, actions: &Actions) -> Option<u64> {
         self.profile.dedication.as_ref()?;
         self.profile.open_mb(self.wishes(&actions.get(name)?.spec))
     }
 
+    /// Whether this node is in touch with most members, the dead and stopped ones included.
     pub(in crate::node) fn has_majority(&self) -> bool {
         let members = self.quotas.members();
         let side = members.live().filter(|member| !self.verdicts.out_of_touch.contains(member));

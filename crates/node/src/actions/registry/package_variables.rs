@@ -23,8 +23,8 @@ impl Registry {
     /// current, so that an upgrade does not end its container.
     pub(crate) fn is_current(&self, action: &Action, label: &str) -> bool {
         let current = self.revision_label(action);
-        let of_0_6 = current.replacen(&self.revision_with_variables(action), &action.revision.to_string(), 1);
-        label == current || label == of_0_6
+        let without_hash = current.replacen(&self.revision_with_variables(action), &action.revision.to_string(), 1);
+        label == current || label == without_hash
     }
 
     /// The action's revision, and in a package a hash of the variables that it inherits.
