@@ -306,6 +306,28 @@ signal.signal(15, lambda *_: (time.sleep(12), open('/data/count', 'ab', bufferin
     user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }
 
+/// Two processes wait for their child, as shells do. The second exits at SIGTERM, as npm does. The server behind them adds to the
+/// count at its SIGTERM.
+const SAVES_BEHIND_SHELLS: &str = "import os, signal, time
+if os.fork(): os._exit(os.wait() and 0)
+signal.signal(15, lambda *_: os._exit(0))
+if os.fork(): os._exit(os.wait() and 0)
+signal.signal(15, lambda *_: (time.sleep(1), open('/data/count', 'ab', buffering=0).write(b'x'), os._exit(0)))
+";
+
+#[test]
+#[ignore = "needs Docker, Python and root"]
+fn the_program_behind_the_shell_of_an_image_gets_the_signal_and_its_time() {
+    let python = Image::of_python_alone("shells");
+    let image = python.running(&(SAVES_BEHIND_SHELLS.to_owned() + include_str!("../services/server.py")), &[]);
+    let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data", image.0));
+    user.types(0, "embermesh action restart web");
+    assert_eq!(get(&mesh, "/count"), 2);
+    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
 #[test]
 #[ignore = "needs Docker and Python"]
 fn the_next_agent_removes_the_containers_of_a_probe_that_was_cut_off() {

@@ -55,3 +55,30 @@ fn an_agent_that_stops_waits_for_a_server_beyond_its_drain() {
     site.mesh.agent(1).stop();
     assert_eq!(std::fs::read(count).unwrap(), b"x");
 }
+
+/// At SIGTERM the server waits for its child, which has no handler and adds a byte to the count once the server has the signal.
+const POOL: &str = "import os, signal, time
+stopping, stop = os.pipe()
+child = os.fork()
+if child == 0:
+    os.read(stopping, 1)
+    time.sleep(0.5)
+    open(os.environ['EMBERMESH_VOLUME'] + '/count', 'ab', 0).write(b'x')
+    os._exit(0)
+signal.signal(signal.SIGTERM, lambda *_: (os.write(stop, b'x'), os.waitpid(child, 0), os._exit(0)))
+";
+
+#[test]
+#[ignore = "needs Python"]
+fn a_program_gets_the_signal_also_behind_shells_and_its_child_finishes_its_job() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.saves("web/server.py", &(POOL.to_owned() + SERVER));
+    for (name, run) in
+        [("web", "exec python3 server.py"), ("behind", "trap true TERM; sh -c \"python3 server.py; true\"; true")]
+    {
+        site.user.types(0, &format!("embermesh deploy web --name {name} --volume --run '{run}'"));
+        site.user.types(0, &format!("embermesh action restart {name}"));
+        let count = format!("embermesh exec {name} -- sh -c 'cat $EMBERMESH_VOLUME/count'");
+        assert_eq!(site.user.types(0, &count), "x", "{run}");
+    }
+}

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 
 /// The last field of this file is the most recently assigned pid in this PID namespace.
 const LAST_PROCESS: &str = "/proc/loadavg";
-const OWN: &str = "self";
+pub(super) const OWN: &str = "self";
 /// A flag of the kernel's `sched.h`, in the ninth field of `/proc/PID/stat`.
 const PF_EXITING: u32 = 4;
 
@@ -56,21 +56,15 @@ pub(super) fn descendants() -> HashSet<String> {
     let mut found = HashSet::new();
     let mut to_ask = vec![OWN.to_owned()];
     while let Some(pid) = to_ask.pop() {
-        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-        for thread in threads {
-            let children = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
-            let new = children.split_ascii_whitespace().filter(|child| found.insert((*child).to_owned()));
-            to_ask.extend(new.map(str::to_owned));
-        }
+        to_ask.extend(children_of(&pid).into_iter().filter(|child| found.insert(child.clone())));
     }
     found
 }
 
-/// All other processes in the container that still run.
-pub(super) fn all() -> impl Iterator<Item = Pid> {
-    let level = own_level();
-    let running = descendants().into_iter().filter(|pid| is_running(pid));
-    running.filter_map(move |pid| numbers(&pid, "NSpid:").get(level).copied())
+pub(super) fn children_of(pid: &str) -> Vec<String> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists = String::from_iter(threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))));
+    lists.split_ascii_whitespace().map(str::to_owned).collect()
 }
 
 /// Which of the [`numbers`] is that of this process's PID namespace.

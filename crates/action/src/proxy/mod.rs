@@ -48,6 +48,7 @@ mod options;
 mod output;
 mod pump;
 mod service;
+mod stop;
 
 use std::collections::BTreeMap;
 use std::env;

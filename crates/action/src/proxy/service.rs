@@ -9,22 +9,21 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, io};
 
 use embermesh_http::TakeOver;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::task::AbortHandle;
 
-use super::{Host, Runtime, code, environment, exec, left_behind};
+use super::stop::Stop;
+use super::{Host, Runtime, code, environment, exec};
 use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
 use crate::short_name::short_name;
 
-const EXIT_POLL: Duration = Duration::from_millis(10);
+const LOCK_POLL: Duration = Duration::from_millis(10);
 /// Where `pip install --target` and a packed virtualenv have their scripts.
 const PYTHON_SCRIPTS: [&str; 2] = ["bin", "virtualenv/bin"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
@@ -38,8 +37,7 @@ pub(super) struct Service {
     surroundings: OnceLock<Surroundings>,
     /// The command's process group, and the task that ends the container with the command.
     started: OnceLock<(Pid, AbortHandle)>,
-    /// A second SIGTERM makes many programs exit at once.
-    has_told_others: AtomicBool,
+    stop: Stop,
 }
 
 /// What each program of the service starts with, beside the proxy's own variables.
@@ -51,7 +49,7 @@ struct Surroundings {
 
 impl Service {
     pub(super) fn new(host: Host) -> Self {
-        Self { host, surroundings: OnceLock::new(), started: OnceLock::new(), has_told_others: AtomicBool::default() }
+        Self { host, surroundings: OnceLock::new(), started: OnceLock::new(), stop: Stop::default() }
     }
 
     async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
@@ -156,22 +154,11 @@ impl Target for Service {
         Some(Box::new(|connection| Box::pin(exec::run(children, program, command.terminal, connection))))
     }
 
-    /// A shell passes no signal on, and ends before its children do. So the whole group is signalled and awaited. Then those
-    /// follow that have left the group, and that their parents have not stopped in an order of their own.
     fn stop(&self) -> Task<'_, ()> {
         Box::pin(async {
             let Some((group, watcher)) = self.started.get() else { return };
-            let mut signal = (!watcher.is_finished()).then_some(Signal::SIGTERM);
             watcher.abort();
-            while killpg(*group, signal.take()).is_ok() {
-                tokio::time::sleep(EXIT_POLL).await;
-            }
-            if !self.has_told_others.swap(true, Ordering::Relaxed) {
-                left_behind::all().for_each(|pid| _ = kill(pid, Signal::SIGTERM));
-            }
-            while left_behind::all().next().is_some() {
-                tokio::time::sleep(EXIT_POLL).await;
-            }
+            self.stop.run(*group).await;
         })
     }
 }
@@ -183,7 +170,7 @@ async fn lock_volume() -> io::Result<()> {
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(fs::TryLockError::WouldBlock) => tokio::time::sleep(EXIT_POLL).await,
+            Err(fs::TryLockError::WouldBlock) => tokio::time::sleep(LOCK_POLL).await,
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
     }

@@ -1,14 +1,58 @@
 //! A container's PID 1, which gets only the signals that it has asked for (pid_namespaces(7)).
 
+use std::collections::HashSet;
 use std::fs;
+use std::time::Duration;
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::sleep;
+
+const EXIT_POLL: Duration = Duration::from_millis(20);
 
 /// Whether SIGTERM can't reach the process, and would have killed any other at once. False if this host can't tell.
 pub(super) fn lacks_sigterm_handler(pid: i64, container_id: &str) -> bool {
-    let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     // Docker's pid may be of another namespace or machine.
-    read("cgroup").contains(container_id) && has_default_action(&read("status"), &read("wchan"))
+    read(pid, "cgroup").contains(container_id) && has_default_action(&read(pid, "status"), &read(pid, "wchan"))
+}
+
+/// Stops the programs behind a first process that would pass no signal on, such as a shell, and waits for their end. Each gets
+/// SIGTERM once its parent has ended. False if there are none, or this user may not signal them.
+pub(super) async fn stop_programs_behind(first: i64) -> bool {
+    // Otherwise it would exit with its child, and the kernel would kill that one's orphans.
+    if running_children(first).is_empty() || !send(first, Signal::SIGSTOP) {
+        return false;
+    }
+    let mut signalled = HashSet::new();
+    loop {
+        let running = running_children(first);
+        // A child may have ended just after the listing, and left orphans.
+        if running.is_empty() && running_children(first).is_empty() {
+            return true;
+        }
+        for pid in running.into_iter().filter(|pid| signalled.insert(*pid)) {
+            send(pid, Signal::SIGTERM);
+        }
+        sleep(EXIT_POLL).await;
+    }
+}
+
+fn send(pid: i64, signal: Signal) -> bool {
+    i32::try_from(pid).is_ok_and(|pid| kill(Pid::from_raw(pid), signal).is_ok())
+}
+
+/// Leaves out zombies, which a stopped parent does not reap.
+fn running_children(pid: i64) -> Vec<i64> {
+    let is_running = |pid: &i64| read(*pid, "stat").rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z'));
+    read(pid, &format!("task/{pid}/children"))
+        .split_ascii_whitespace()
+        .flat_map(str::parse)
+        .filter(is_running)
+        .collect()
+}
+
+fn read(pid: i64, file: &str) -> String {
+    fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
 fn has_default_action(status: &str, sleeps_in: &str) -> bool {

@@ -167,8 +167,12 @@ impl Container {
                 let signal = of_image.as_deref().filter(|name| !name.is_empty()).unwrap_or("SIGTERM");
                 let pid = container.state.and_then(|state| state.pid);
                 // The kernel would drop the signal, and the grace would pass in vain.
-                if signal == "SIGTERM" && pid.is_some_and(|pid| first_process::lacks_sigterm_handler(pid, id)) {
-                    server.tell_of_hard_stop(HardStop::Deaf);
+                if let Some(pid) =
+                    pid.filter(|pid| signal == "SIGTERM" && first_process::lacks_sigterm_handler(*pid, id))
+                {
+                    if !first_process::stop_programs_behind(pid).await {
+                        server.tell_of_hard_stop(HardStop::Deaf);
+                    }
                     return Ok(());
                 }
                 let signal = KillContainerOptionsBuilder::new().signal(signal).build();
