@@ -330,6 +330,24 @@ fn the_program_behind_the_shell_of_an_image_gets_the_signal_and_its_time() {
 
 #[test]
 #[ignore = "needs Docker and Python"]
+fn a_stop_by_docker_gives_a_server_its_stop_timeout() {
+    let prelude = "import os, signal, time
+signal.signal(15, lambda *_: (time.sleep(1), open('/data/count', 'ab', buffering=0).write(b'x'), os._exit(0)))
+";
+    let python = Image::of_python_alone("stopped");
+    let image = python.running(&(prelude.to_owned() + include_str!("../services/server.py")), &[]);
+    let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data --no-pause", image.0));
+    let container = mesh[1].containers()[0]["container_id"].clone();
+    docker(&["stop", &mesh.docker.name(container.as_str().unwrap())]);
+    until("the node knows of the end", || mesh[1].containers().iter().all(|it| it["container_id"] != container));
+    assert_eq!(get(&mesh, "/count"), 2);
+    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
 fn the_next_agent_removes_the_containers_of_a_probe_that_was_cut_off() {
     let (mesh, [image, _python]) = saving_mesh("probed", "5m");
     let server = mesh.docker.name(mesh[1].containers()[0]["container_id"].as_str().unwrap());

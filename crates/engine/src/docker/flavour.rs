@@ -19,6 +19,8 @@ pub(super) struct Flavour {
     pub(super) log_driver: &'static str,
     /// systemd makes the containers' cgroups.
     pub(super) has_slices: bool,
+    /// Before a removal, Podman waits for the container's stop timeout.
+    pub(super) removal_waits: bool,
     pub(super) cgroup_version: Version,
 }
 
@@ -37,6 +39,7 @@ impl Flavour {
                 false => "json-file",
             },
             has_slices: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
+            removal_waits: is_podman,
             cgroup_version: match info.cgroup_version {
                 Some(SystemInfoCgroupVersionEnum::_2) => Version::V2,
                 _ => Version::V1,
@@ -65,13 +68,14 @@ mod tests {
             selinux: false,
             log_driver: LOCAL,
             has_slices: false,
+            removal_waits: false,
             cgroup_version: Version::V1,
         };
         assert_eq!(told(&["name=seccomp,profile=default"], &docker, "nodev\tsysfs\n"), usual);
         assert!(told(&["name=seccomp,profile=default", "name=rootless"], &docker, "").rootless);
         assert!(told(&[], &docker, "nodev\tproc\nnodev\tselinuxfs\n\text4\n").selinux);
         let podman = ["k8s-file", "none", "passthrough", "journald"];
-        assert_eq!(told(&[], &podman, ""), Flavour { log_driver: "json-file", ..usual });
+        assert_eq!(told(&[], &podman, ""), Flavour { log_driver: "json-file", removal_waits: true, ..usual });
         // A socket owned by the agent's user may be a proxy for root's Docker.
         assert!(of_user(1000, &[], &podman, "").rootless && !of_user(1000, &[], &docker, "").rootless);
     }

@@ -57,6 +57,7 @@ pub(super) fn body(
     folder: &Folder,
     network: Option<String>,
 ) -> ContainerCreateBody {
+    let stop_timeout = spec.service.as_ref().map(|service| service.stop_timeout).filter(|_| !flavour.removal_waits);
     let common = ContainerCreateBody {
         image: Some(image),
         labels: Some(owner.labels(spec)),
@@ -64,8 +65,8 @@ pub(super) fn body(
         // The runtime exits when stdin closes, so keep stdin open. Nothing is written to it.
         open_stdin: Some(true),
         stdin_once: Some(false),
-        // Before a removal, Podman waits this long for a graceful stop.
-        stop_timeout: Some(0),
+        // For `docker stop`, and for a stop of Docker itself.
+        stop_timeout: Some(stop_timeout.map_or(0, |time| time.as_secs_f64().ceil() as i64)),
         ..ContainerCreateBody::default()
     };
     let limits = limits(config, flavour, spec);
