@@ -107,3 +107,18 @@ fn a_command_replaces_that_of_an_image_until_it_is_taken_back() {
         &[r#"{"build":1}"#],
     );
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_node_with_both_engines_keeps_its_images_at_a_stop_and_removes_them_when_it_leaves() {
+    let python = Image::of_python_alone("kept");
+    let image = build(&python, 1);
+    let mut mesh = DockerMesh::of_both_engines(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    User::of(&mesh).types(0, &format!("embermesh deploy web --image {} --disposable", image.0));
+    let loaded = loaded_by(&mesh[1]);
+    mesh.agent(1).stop();
+    assert_eq!(loaded().len(), 1);
+    mesh.agent(1).restart();
+    drop(mesh);
+    assert_eq!(loaded(), [] as [String; 0]);
+}

@@ -311,7 +311,7 @@ impl Engine for DockerEngine {
                 tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
             self.shared.parent.iter().for_each(Parent::remove);
-            self.shared.images.uploads.remove_all().await;
+            self.shared.images.uploads.forget_unused_loads();
             // Wait for a running isolation check, which uses the network.
             self.shared.isolation.forget().await;
             network::remove_if_unused(&self.shared.api, &self.shared.config.network).await;

@@ -179,9 +179,9 @@ impl Uploads {
         }
     }
 
-    pub(super) async fn remove_all(&self) {
+    /// At a shutdown, when no start can come for them.
+    pub(super) fn forget_unused_loads(&self) {
         self.never_used.lock().clear();
-        self.remove_unused(Vec::new).await;
     }
 
     /// The ids and marks of the images with this label. What an operator makes of one inherits its labels, and is left out.

@@ -10,6 +10,8 @@ use super::{Node, Parts};
 use crate::context::Leaving;
 use crate::peers::{known_peers, roster};
 
+/// How long a node that leaves waits for Docker to remove the images that it has loaded.
+const IMAGE_REMOVAL: Duration = Duration::from_secs(30);
 /// How long the journal and the records may each take to finish writing.
 const LAST_WRITES: Duration = Duration::from_secs(10);
 
@@ -80,6 +82,9 @@ impl Parts {
             adoption.hand_over(&self.idle_containers(), with_services).await;
         } else {
             self.containers.engine().shutdown().await;
+        }
+        if let Some(images) = self.containers.engine().images().filter(|_| !comes_back) {
+            tokio::time::timeout(IMAGE_REMOVAL, images.remove_unused_images(&Vec::new)).await.ok();
         }
         let settled = self.journal.close(LAST_WRITES).await;
         if !self.records.close(LAST_WRITES).await || !settled {
