@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{SERVER, Site};
-use crate::support::{Plan, expect_words, until};
+use crate::support::{Plan, Settings, expect_words, until};
 
 #[test]
 #[ignore = "needs Python"]
@@ -93,4 +93,13 @@ fn a_confined_program_reads_its_memory_limit_where_it_would_in_docker_and_cannot
     let script = "cd /sys/fs/cgroup; file=$(ls memory.max memory/memory.limit_in_bytes); echo 1G > $file; echo limit $(cat $file)";
     let said = site.user.types(1, &format!("embermesh deploy web --memory 200 --run '{script}'"));
     expect_words(&said, &[&format!("limit {}", 200 << 20), "Read-only"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_service_may_open_as_many_files_as_its_agent() {
+    let wrapper = || ["prlimit", "--nofile=1024:5000"].map(Into::into).into();
+    let site = Site::start(Plan::nodes(1).each(|node| Settings { wrapper: wrapper(), ..node }));
+    site.deploy("");
+    assert_eq!(site.user.types(0, "embermesh exec web -- sh -c 'ulimit -Sn; ulimit -Hn'"), "5000\n5000\n");
 }

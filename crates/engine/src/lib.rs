@@ -52,6 +52,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
+use nix::sys::resource::{Resource, getrlimit};
 
 use logs::LogSink;
 pub use memory_use::{MOST_EXTENSION, MemoryUse, Timeout};
@@ -109,9 +110,11 @@ impl ContainerSpec {
         self.service.as_ref()?.one_off.as_ref()
     }
 
-    /// A service gets room for the connections of its slots.
-    fn max_files(&self, usual: u64) -> u64 {
-        usual + self.service.as_ref().map_or(0, |_| 4 * u64::from(self.concurrency))
+    /// The most open files of each process. A service gets the agent's own limit, up to the usual one of Docker.
+    fn max_files(&self, of_function: u64) -> u64 {
+        const DOCKERS_LIMIT: u64 = 524_288;
+        let agents_limit = || getrlimit(Resource::RLIMIT_NOFILE).map_or(of_function, |(_, hard)| hard);
+        if self.service.is_some() { agents_limit().min(DOCKERS_LIMIT) } else { of_function }
     }
 
     fn is_cell(&self) -> bool {

@@ -19,7 +19,7 @@ pub(super) const PROGRAM: &str = "/embermesh";
 pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
-/// Most open files of one process.
+/// Most open files of one process of a function.
 const MAX_FILES: u64 = 1024;
 const HELPER_MEMORY_BYTES: i64 = 64 << 20;
 const PYTHON: &str = "/usr/bin/python3";

@@ -70,7 +70,7 @@ pub struct ProcessEngineConfig {
     pub node_id: String,
     /// Where actions find this node's HTTP API.
     pub api_url: String,
-    /// Most open files of one process.
+    /// Most open files of one process of a function.
     pub max_files: u64,
     /// Without it, each container unpacks its archive itself.
     pub unpack: Option<&'static dyn Unpack>,
