@@ -16,6 +16,9 @@ use crate::{HostSwap, SharedLimit};
 
 const PREFIX: &str = "embermesh_";
 const HIERARCHIES: &str = "/sys/fs/cgroup";
+const RUNTIME_UNITS: &str = "/run/systemd/system";
+/// By default, systemd stops a slice as soon as a shutdown begins, and signals all processes in it. The agent has to end them.
+const SLICE_UNIT: &str = "[Unit]\nDescription=Containers of Embermesh\nDefaultDependencies=no\n";
 
 #[derive(Debug)]
 pub(super) struct Parent {
@@ -33,6 +36,12 @@ impl Parent {
         // In the name of a slice, a dash would begin a child.
         let id = String::from_iter(instance.chars().filter(char::is_ascii_alphanumeric));
         let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
+        if flavour.has_slices
+            && !flavour.rootless
+            && let Err(error) = fs::write(Path::new(RUNTIME_UNITS).join(&name), SLICE_UNIT)
+        {
+            tracing::warn!(%error, "a shutdown of the host may signal the containers before their requests have ended");
+        }
         Self { limit, name, flavour, found: Mutex::default(), portion: Mutex::new(Portion::WHOLE) }
     }
 
@@ -81,6 +90,7 @@ impl Parent {
 
     /// Once all containers have gone. With cgroup v1, Docker has made it in each hierarchy.
     pub(super) fn remove(&self) {
+        fs::remove_file(Path::new(RUNTIME_UNITS).join(&self.name)).ok();
         let hierarchies = fs::read_dir(HIERARCHIES).into_iter().flatten().flatten().map(|entry| entry.path());
         for hierarchy in hierarchies.chain([HIERARCHIES.into()]) {
             fs::remove_dir(hierarchy.join(&self.name)).ok();
