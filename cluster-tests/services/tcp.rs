@@ -7,7 +7,7 @@ use std::thread;
 use serde_json::Value;
 
 use super::{Site, read_until};
-use crate::support::{Background, Plan, SOON, expect_words, until};
+use crate::support::{Background, Plan, SOON, Settings, expect_words, until};
 
 pub(crate) const TALKER: &str = include_str!("talker.py");
 const DB: &str = "embermesh deploy web --name db --tcp --port 7000 --run 'exec python3 talker.py'";
@@ -271,4 +271,15 @@ fn both_ends_outlive_a_restart_of_their_agent_and_connect_again() {
     site.mesh[1].restart_in_place();
     assert_eq!(site.get("/once/ping"), before);
     assert_eq!(site.get("/hear"), "ConnectionResetError");
+}
+
+#[test]
+#[ignore = "needs Python and root"]
+fn an_unconfined_container_does_not_ask_the_name_cache_of_its_host() {
+    let script = "mount -t tmpfs run /run && mkdir /run/nscd && touch /run/nscd/socket && exec \"$@\"";
+    let wrapper = || ["unshare", "--mount", "sh", "-c", script, "sh"].map(Into::into).into();
+    let plan = Plan::nodes(1).set("EMBERMESH_ENGINE_CONFINEMENT", "off");
+    let site = Site::start(plan.each(|node| Settings { wrapper: wrapper(), ..node }));
+    site.deploy("");
+    assert_eq!(site.user.types(0, "embermesh exec web -- ls -A /run/nscd"), "");
 }

@@ -211,6 +211,12 @@ pub(super) fn cover(path: &str, file: &Path) -> nix::Result<()> {
     mount(Some(file), path, NONE, MsFlags::MS_BIND, NONE)
 }
 
+/// Keeps a container with a [covered](cover) hosts file from asking the host's nscd, which answers from the host's file.
+pub(super) fn hide_name_cache() -> io::Result<()> {
+    let folder = Path::new("/var/run/nscd");
+    if folder.is_dir() { mount_new("tmpfs", folder, "mode=555,size=4k") } else { Ok(()) }
+}
+
 /// Mounts the empty root, and returns the host's mount points.
 fn stage() -> io::Result<Vec<PathBuf>> {
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_PRIVATE, NONE)?;

@@ -260,6 +260,9 @@ fn make_network(rule: &Rule, host_name: Option<&str>, uploads: TaskTracker, is_c
     // A container that can't have the file still runs. A confined one mounts it itself.
     let hosts = internal::copy_hosts(&hosts_path).inspect_err(|_| _ = fs::remove_file(&hosts_path)).ok();
     let hosts = hosts.filter(|_| is_confined || root_fs::cover(HOSTS_FILE, &hosts_path).is_ok());
+    if hosts.is_some() && !is_confined {
+        root_fs::hide_name_cache().ok();
+    }
     // Programs look their own name up, so it can only change with that file.
     if let Some((name, mut hosts)) = host_name.zip(hosts.as_ref()) {
         hosts.seek(SeekFrom::End(0))?;
