@@ -1,7 +1,7 @@
 //! Which releases work in one mesh. Each node gossips the number of its protocol, and works beside the numbers next to its own.
 //!
 //! A peer that is further away is *refused*: it counts as dead, and its calls are turned away. Nothing is emulated for the
-//! predecessor. A change that it would get wrong is a [`Feature`], which waits until all members know it.
+//! predecessor. A change that it would get wrong is a `Feature`, which waits until all members know it.
 
 use std::net::IpAddr;
 
