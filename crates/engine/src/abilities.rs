@@ -1,6 +1,6 @@
 //! What only some engines do. [`Engine`](crate::Engine) has an accessor for each trait.
 //!
-//! No method has a default, so an engine can't seem to do what it doesn't.
+//! No default does any work, so an engine can't seem to do what it doesn't.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -47,6 +47,14 @@ pub trait Services: Send + Sync {
     /// Runs a command in a service's container, at most once. The connection speaks [`embermesh_http::exec`], also of a
     /// program that can't be started. The caller sets the deadline.
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError>;
+
+    /// Returns when bytes, a close or a reset arrive on a TCP or UDP connection of a paused service. What had arrived before
+    /// the call does not count, nor does a new connection to its port, or the end of one there.
+    ///
+    /// Never returns if the agent may not trace the container's processes, or before Linux 5.6.
+    async fn await_bytes(&self, _id: &str) {
+        std::future::pending().await
+    }
 
     /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
     async fn check_ready(&self, id: &str) -> Result<(), EngineError>;

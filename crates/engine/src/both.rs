@@ -199,6 +199,10 @@ impl Services for BothEngines {
         self.owner_of(id).exec(id, command).await
     }
 
+    async fn await_bytes(&self, id: &str) {
+        self.owner_of(id).await_bytes(id).await;
+    }
+
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         self.owner_of(id).check_ready(id).await
     }

@@ -2,9 +2,11 @@
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
 //! - `greeting`: asks a database whether it takes clients yet.
+//! - `arrivals`: notices bytes for a paused one.
 //! - `hurry`: tells when a start is plainly broken.
 //! - `pool`: the connections to it; `socket` keeps an early answer.
 
+pub(crate) mod arrivals;
 mod greeting;
 mod hurry;
 mod pool;

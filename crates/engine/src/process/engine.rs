@@ -1,6 +1,7 @@
 //! The process engine's `Engine` implementation.
 
 use std::fmt;
+use std::future::pending;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,7 +38,8 @@ use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
-use crate::service::{Body, VolumeSpec, Work};
+use crate::service::server::Server;
+use crate::service::{Body, VolumeSpec, Work, arrivals};
 use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
@@ -475,6 +477,13 @@ impl Services for ProcessEngine {
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
         self.shared.table.get(id)?.exec(command).await
+    }
+
+    async fn await_bytes(&self, id: &str) {
+        let Ok(container) = self.shared.table.get(id) else { return pending().await };
+        let port = container.server().ok().and_then(Server::port);
+        arrivals::await_bytes(port, move || container.control().and_then(|it| it.processes().ok()).unwrap_or_default())
+            .await;
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {

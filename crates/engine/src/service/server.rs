@@ -131,6 +131,10 @@ impl Server {
         self.place.get_or_init(|| place);
     }
 
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.place.get().map(|place| place.port)
+    }
+
     /// `None` until the program is ready.
     pub(crate) fn reached(&self) -> Option<Reached> {
         Some(Reached { address: *self.address.get()?, asks_plainly: false })

@@ -24,6 +24,7 @@ pub(crate) const CONFINED: &str = "confined";
 
 type Case = for<'a> fn(&'a Bench) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
+pub(crate) mod arrivals;
 pub(crate) mod memory;
 
 // A case with `_with_python_` in its name is ignored unless it is asked for.

@@ -31,7 +31,7 @@ fn run_tests() -> ExitCode {
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let mut tests = Vec::new();
     for mode in modes() {
-        tests.extend(cases::ALL.iter().chain(cases::memory::ALL).map(|(name, case)| {
+        tests.extend(cases::ALL.iter().chain(cases::memory::ALL).chain(cases::arrivals::ALL).map(|(name, case)| {
             let test = Trial::ignorable_test(format!("{mode}::{name}"), move || {
                 let runtime = runtime();
                 let Some(bench) = cases::Bench::new(mode) else {

@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
 
 pub(crate) fn serve(args: impl Iterator<Item = String>) -> ExitCode {
     let args: Vec<String> = args.collect();
@@ -56,6 +56,9 @@ fn listen(socket: PathBuf) -> Pin<Box<dyn Future<Output = ()> + Send>> {
 pub(crate) async fn answer(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     if request.uri().path() == "/adopt" {
         return Ok(Response::new(Full::new(json!({"running": 0}).to_string().into())));
+    }
+    if request.uri().path() == "/stop" {
+        return Ok(Response::default());
     }
     let init = request.uri().path() == "/init";
     let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -97,6 +100,8 @@ async fn act(asked: &Value) -> String {
             let connected = tokio::time::timeout(Duration::from_secs(2), tokio::net::TcpStream::connect(to)).await;
             return json!({"connected": matches!(connected, Ok(Ok(_)))}).to_string();
         }
+        "keep connection" => std::mem::forget(std::net::TcpStream::connect(asked["to"].as_str().unwrap()).unwrap()),
+        "serve" => drop(tokio::spawn(serve_port())),
         "write" => return json!({"written": std::fs::write(asked["path"].as_str().unwrap(), "x").is_ok()}).to_string(),
         "answer" => return "x".repeat(asked["bytes"].as_u64().unwrap().try_into().unwrap()),
         "print" => print(asked["lines"].as_str().unwrap()),
@@ -118,6 +123,16 @@ async fn act(asked: &Value) -> String {
         other => panic!("cannot {other}"),
     }
     json!({"pid": std::process::id()}).to_string()
+}
+
+/// Answers each request to `$PORT` with an empty page.
+async fn serve_port() {
+    let listener = TcpListener::bind(format!("127.0.0.1:{}", std::env::var("PORT").unwrap())).await.unwrap();
+    loop {
+        let (stream, _) = listener.accept().await.unwrap();
+        let service = hyper::service::service_fn(|_| async { Ok::<_, !>(Response::new(Full::<Bytes>::default())) });
+        tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+    }
 }
 
 fn print(lines: &str) {

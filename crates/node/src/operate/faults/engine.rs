@@ -203,6 +203,13 @@ impl Services for FaultyEngine {
         offered(self.inner.services())?.exec(id, command).await
     }
 
+    async fn await_bytes(&self, id: &str) {
+        match self.inner.services() {
+            Some(inner) => inner.await_bytes(id).await,
+            None => pending().await,
+        }
+    }
+
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         let symptom = self.faults.servers.lock().symptom(id);
         match symptom {
