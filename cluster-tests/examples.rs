@@ -104,7 +104,7 @@ fn the_shop_takes_an_order_to_its_worker() {
     let mesh = Plan::nodes(2).arg(INGRESS).set("EMBERMESH_ENGINE_CONFINEMENT", "required").start();
     let mut user = with_example(&mesh, "shop");
     user.types(0, "mv example shop && mkdir example && mv shop example");
-    let (guide, _) = include_str!("../docs/guides/run-a-whole-app.md").split_once("## Watch it sleep").unwrap();
+    let (guide, _) = include_str!("../docs/guides/run-a-whole-app.md").split_once("## Look into the database").unwrap();
     user.saves("example/README.md", guide);
     user.saves("example/db/postgres.sh", include_str!("services/postgres.sh"));
     let wheels = root().join("target/shop-wheels").display().to_string();

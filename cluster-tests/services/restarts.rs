@@ -266,3 +266,13 @@ def main(args):
     mesh[1].restart_in_place();
     assert_eq!(call(&mesh, "idle"), born[0]);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_service_starts_again_after_a_stop_of_its_node_without_a_request() {
+    let mut site = Site::start(Plan::nodes(1));
+    site.deploy("--volume");
+    site.mesh.agent(1).stop();
+    site.mesh.agent(1).restart();
+    until("it runs again", || site.containers_of("web").iter().any(|it| it["state"] == "warm"));
+}

@@ -2,6 +2,7 @@
 
 import http.server
 import os
+import select
 import signal
 import socket
 import socketserver
@@ -35,6 +36,8 @@ class Talk(socketserver.StreamRequestHandler):
                     time.sleep(0.1)
             elif verb == "later":
                 threading.Timer(float(rest), self.say, ["news"]).start()
+            elif verb == "expire":
+                threading.Timer(float(rest), self.request.shutdown, [socket.SHUT_RDWR]).start()
             elif verb == "lock":
                 LOCK.acquire()
             elif verb == "unlock":
@@ -76,6 +79,10 @@ class App(http.server.BaseHTTPRequestHandler):
 
     def hear(self):
         return App.pooled.hear()
+
+    def peek(self):
+        """As a pool looks at a connection before it lends that."""
+        return "closed" if select.select([App.pooled.socket], [], [], 1)[0] else "sound"
 
     def once(self, line):
         return Connection().ask(line)

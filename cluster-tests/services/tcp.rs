@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -94,7 +95,7 @@ fn a_first_connection_waits_for_the_servers_start_and_its_ready_command() {
 
 #[test]
 #[ignore = "needs Python and root"]
-fn a_server_that_owes_an_answer_runs_and_its_bytes_wake_a_paused_client() {
+fn a_slow_answer_outlasts_its_servers_pause_and_bytes_wake_a_paused_client() {
     let site = Site::of_talkers(sleepy(2), "");
     expect_words(&site.get("/ask/sleep%206"), &["sleep done"]);
     site.user.types(0, &format!("{DB} --no-pause"));
@@ -105,14 +106,29 @@ fn a_server_that_owes_an_answer_runs_and_its_bytes_wake_a_paused_client() {
 
 #[test]
 #[ignore = "needs Python and root"]
-fn a_paused_job_that_holds_a_lock_runs_again_when_another_client_waits() {
+fn a_paused_job_that_holds_a_lock_goes_on_and_frees_it() {
     let site = Site::of_talkers(sleepy(2), "");
-    site.get("/job/10");
+    site.get("/job/5");
     site.await_pause_of("web");
     let (_forward, address) = site.forward("db");
     let (mut waiter, _) = connect(&address);
     waiter.write_all(b"lock\n").unwrap();
     expect_words(&read_until(&mut waiter, "\n"), &["lock done"]);
+}
+
+#[test]
+#[ignore = "needs Python and root"]
+fn a_paused_server_closes_a_stale_connection_before_its_clients_next_request() {
+    for nodes in [1, 2] {
+        let site = Site::of_talkers(Plan::nodes(nodes), "");
+        site.get("/ask/expire%203");
+        let expires_at = Instant::now() + Duration::from_secs(3);
+        let db = &site.containers_of("db")[0]["container_id"];
+        site.user.types(0, &format!("embermesh --api $n{nodes} pause --force {db}"));
+        site.await_pause_of("db");
+        until("the connection is overdue", || Instant::now() > expires_at);
+        assert_eq!(site.get("/peek"), "closed");
+    }
 }
 
 #[test]

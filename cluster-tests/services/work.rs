@@ -51,3 +51,24 @@ fn a_busy_program_that_was_paused_for_a_neighbour_resumes_by_itself() {
     until("it is warm", || site.mesh[1].containers().iter().any(|it| it["action"] == "web" && it["state"] == "warm"));
     assert_eq!(site.about(1, "/")["instance"], instance);
 }
+
+#[test]
+#[ignore = "needs Python and root"]
+fn an_answer_from_outside_the_mesh_wakes_a_paused_service() {
+    let outside = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let plan = Plan::nodes(1).set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms");
+    let port = outside.local_addr().unwrap().port();
+    let site = Site::start(plan.set("EMBERMESH_SERVICES_REACH", "127.0.0.1/32"));
+    let prelude = format!(
+        "import socket, threading
+call = socket.create_connection(('169.254.77.1', {port}))
+threading.Thread(target=lambda: print('heard', call.recv(9), flush=True), daemon=True).start()
+",
+    );
+    site.user.saves("web/server.py", &(prelude + super::SERVER));
+    site.deploy("");
+    let (mut call, _) = outside.accept().unwrap();
+    site.await_pause_of("web");
+    std::io::Write::write_all(&mut call, b"news").unwrap();
+    site.await_log("web", "heard b'news'");
+}

@@ -14,6 +14,14 @@ pub const STREAM_REPORTS_US: Micros = SECOND;
 /// Peers remembered, dead ones included.
 pub const MOST_PEERS: usize = 2048;
 
+/// What idleness does to the last container of a service. Each variant includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum IdleServices {
+    Run,
+    Pause,
+    Remove,
+}
+
 /// All durations are in microseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Config {
@@ -33,6 +41,7 @@ pub struct Config {
     pub urgent_window_us: Micros,
     /// The longest that one veto holds.
     pub max_hold_us: Micros,
+    pub idle_services: IdleServices,
     /// Idle this long, a container is to be paused.
     pub pause_grace_us: Micros,
     /// The same for containers with more than one slot.
@@ -112,6 +121,7 @@ impl Default for Config {
             window_us: SECOND,
             urgent_window_us: 100 * MS,
             max_hold_us: 30 * SECOND,
+            idle_services: IdleServices::Run,
             pause_grace_us: 10 * SECOND,
             concurrent_grace_us: 60 * SECOND,
             idle_timeout_us: 600 * SECOND,

@@ -47,7 +47,7 @@ pub use slots::{Lease, Run, TakenBack};
 use vitals::Vitals;
 pub(crate) use vitals::{FailedChecks, Standing};
 use work::Work;
-pub(crate) use work::{Call, LEAST_PAUSE_US};
+pub(crate) use work::{LEAST_PAUSE_US, MOMENT_US};
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;

@@ -500,26 +500,41 @@ pub enum Input {
     ConnectionClosed {
         container: u64,
     },
-    /// Comes at once after a silence or a pause, and then each second until all is quiet.
+    /// Comes at once after a silence or a pause, and then twice a second while bytes move.
     TrafficSeen {
         container: u64,
         traffic: Traffic,
     },
-    /// A TCP service to which the container is connected has long owed an answer on another connection.
-    OthersWait {
+    WakeRequested {
         container: u64,
+        wake: Wake,
+    },
+    /// The service ran here when the node last ended. The most recently used one comes first.
+    ServiceRecalled {
+        spec: Arc<ActionSpec>,
     },
 }
 
 /// What a container's connections have carried since the last report, as a server's or as a client's. An end counts as bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Traffic {
-    /// The time since the last bytes, if there were any.
-    pub moved_ago_us: Option<Micros>,
+    /// The time since the last bytes.
+    pub moved_ago_us: Micros,
     /// Some came from a client.
     pub was_asked: bool,
     /// A client has had the last word.
-    pub owes: bool,
+    pub is_unanswered: bool,
+}
+
+/// Why a container that may be paused should run, although it has no request. The weakest reason comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Wake {
+    /// Its files are about to be read, so its timers are due.
+    Backup,
+    /// Bytes wait on one of its connections.
+    Bytes,
+    /// One of its clients is about to serve a request, which counts as its own.
+    Request,
 }
 
 /// How a run in an own container ended.

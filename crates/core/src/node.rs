@@ -80,6 +80,7 @@ use membership::drain::Drain;
 use membership::offers::Offers;
 use membership::successions::Successions;
 use placement::home::HomeStep;
+use services::revivals::Revivals;
 use timers::{Timer, Timers};
 use views::MissingBytes;
 
@@ -151,6 +152,7 @@ struct Env {
     failed_starts: FailedStarts,
     absences: Absences,
     pager: Pager,
+    revivals: Revivals,
     random: Random,
     effects: Effects,
     /// The use of memory has changed since claims were last served.
@@ -230,6 +232,7 @@ impl Node {
                 failed_starts: FailedStarts::default(),
                 absences: Absences::default(),
                 pager: Pager::default(),
+                revivals: Revivals::default(),
                 random: Random::new(seed),
                 effects: Effects::default(),
                 memory_moved: false,

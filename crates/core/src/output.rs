@@ -196,6 +196,10 @@ pub enum Output {
         container: u64,
         is_protected: bool,
     },
+    /// The service has been paused, or idle for a grace, after a use. So this is a good time to copy its volume.
+    ServiceRests {
+        container: u64,
+    },
     /// Move the service's volume to that peer, for as long as [`offers_volume`](crate::node::Memory::offers_volume) holds.
     OfferVolume {
         action: ActionId,

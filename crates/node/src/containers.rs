@@ -30,6 +30,7 @@ pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod prices;
 mod processors;
+pub(crate) mod running_services;
 pub(crate) mod runtime_request;
 mod service_events;
 mod service_logs;
@@ -42,6 +43,7 @@ pub(crate) mod traffic;
 pub(crate) mod trials;
 mod unguarded;
 pub(crate) mod volume_hooks;
+mod wakes;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -51,6 +53,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::fitness::Check;
 use embermesh_core::history::Fact;
+use embermesh_core::input::Wake;
 use embermesh_core::input::{RunEnd, RunFailure};
 use embermesh_core::output::Removal;
 use embermesh_core::{ActionId, ContainerId, Input, RunId};
@@ -89,6 +92,8 @@ use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
+/// A TCP service that ends has `stream_grace` divided by this for its last answers. Its new clients wait meanwhile.
+const LAST_ANSWERS_DIVISOR: u32 = 4;
 pub(crate) const ABORTED: &str = "The activation was cancelled while it ran.";
 const INTERRUPTED: &str =
     "The node was stopped or drained by force while the activation ran: whether it ran to its end is not known.";
@@ -216,6 +221,7 @@ pub(crate) struct Containers {
     pub(crate) allowances: Arc<Allowances>,
     pub(crate) pager: Arc<Pager>,
     pub(crate) search: Arc<DatabaseSearch>,
+    pub(crate) waker: wakes::Waker,
     pub(crate) files: FileMeter,
     pub(crate) processors: ProcessorMeter,
     pub(crate) readiness: ReadinessChecks,
@@ -249,8 +255,9 @@ impl Containers {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        let search = Arc::new(DatabaseSearch::new(engine.clone(), table.clone(), membership, context.clone()));
+        let search = Arc::new(DatabaseSearch::new(engine.clone(), table.clone(), membership.clone(), context.clone()));
         Self {
+            waker: wakes::Waker { table: table.clone(), membership, context: context.clone() },
             loader: CodeLoader {
                 engine: engine.clone(),
                 table: table.clone(),
@@ -427,6 +434,25 @@ impl Containers {
             containers.pager.report_swap(container);
             containers.volumes.note_pause(container);
             containers.context.step(Input::PauseEnded { container, charge_mb });
+            containers.attend_pause(container);
+        });
+    }
+
+    /// Tells a paused service's clients, and wakes it for bytes on the connections that don't pass through this node.
+    fn attend_pause(self: &Arc<Self>, container: u64) {
+        let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) else { return };
+        let (containers, id, traffic) = (self.clone(), local.id.clone(), local.traffic.clone());
+        self.context.lifecycle().until_stopped(async move {
+            let Some(services) = containers.engine.services() else { return };
+            let wake = async {
+                tokio::select! {
+                    biased;
+                    () = traffic.resumed() => {}
+                    () = traffic.ended() => {}
+                    () = services.await_bytes(&id) => containers.context.step(Input::WakeRequested { container, wake: Wake::Bytes }),
+                }
+            };
+            tokio::join!(wake, containers.waker.tell_clients(container, traffic.clients()));
         });
     }
 
@@ -457,7 +483,9 @@ impl Containers {
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
             let last_copy = containers.volumes.before_stop(container).await;
-            containers.stop_service(container, removal.may_thaw || last_copy.is_some()).await;
+            containers
+                .stop_service(container, Removal { may_thaw: removal.may_thaw || last_copy.is_some(), ..removal })
+                .await;
             if let Some(last_copy) = last_copy {
                 last_copy.await;
             }
@@ -505,12 +533,15 @@ impl Containers {
         self.table.read().values().for_each(|local| local.interrupt(Interruption::HandedOver));
     }
 
-    async fn stop_service(&self, container: u64, may_thaw: bool) {
+    async fn stop_service(&self, container: u64, removal: Removal) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
             local.await_cause_of_end().await;
+            if !removal.kills_runs {
+                local.traffic.await_answers(self.context.config().protocol.stream_grace / LAST_ANSWERS_DIVISOR).await;
+            }
             local.traffic.close_all().await;
             if let Some(services) = self.engine.services() {
-                services.stop(&local.id, may_thaw).await;
+                services.stop(&local.id, removal.may_thaw).await;
             }
             // `service_logs` has these lines, so the agent's log is spared them.
             drop(local.log.take_own());
@@ -520,6 +551,9 @@ impl Containers {
     /// Runs an activation in a local container. Returns no outcome if the run certainly never started.
     pub(crate) async fn run_in(&self, local: Option<&LocalContainer>, job: &Job<'_>) -> (Option<Outcome>, RunEnd) {
         let Some(local) = local.filter(|local| !local.is_interrupted()) else { return (None, RunEnd::NeverStarted) };
+        if local.traffic.has_paused_servers() {
+            Box::pin(self.waker.wake_servers_of(local)).await;
+        }
         local.log.run_begins(job.activation);
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.

@@ -148,7 +148,7 @@ impl Effect {
             // A simulated job does not wait for its grant.
             Output::GrantBusy { .. } => return None,
             // Only the simulator has a kernel that pages, and volumes that a node moves by itself.
-            Output::Protect { .. } | Output::OfferVolume { .. } => return None,
+            Output::Protect { .. } | Output::OfferVolume { .. } | Output::ServiceRests { .. } => return None,
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.

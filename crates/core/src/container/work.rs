@@ -1,15 +1,19 @@
 //! What a service's program does between its requests.
 
 use super::Container;
-use crate::config::Config;
-use crate::container::Lifecycle;
+use crate::config::{Config, IdleServices};
+use crate::container::{Cause, Lifecycle};
+use crate::input::Wake;
+use crate::placement::WorkloadKind;
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
-/// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
+/// A service that is paused against its will stays so for at least this long, so that two which need the same memory take turns.
 pub(crate) const LEAST_PAUSE_US: Micros = 5 * SECOND;
-/// A container that naps is paused for its silence divided by this.
-const NAP_DIVISOR: u64 = 8;
+/// A paused service runs its timers after this time at the latest.
+const LONGEST_PAUSE_US: Micros = 60 * SECOND;
+/// A container that is woken without a request runs for so long, and through the window of its next pause.
+pub(crate) const MOMENT_US: Micros = SECOND;
 /// Processor time earns so many times as much credit, which runs down with the clock. So it grows above 1 % of a processor.
 const CREDIT_FACTOR: u64 = 100;
 /// A program with so much credit is working. It takes 100 ms of processor time, so a timer or a small collection is no work.
@@ -19,42 +23,38 @@ const MOST_CREDIT_US: Micros = 40 * SECOND;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Work {
-    /// Its open connections to `$EMBERMESH_BUSY`, and one more while it `is_serving`.
+    /// Its open connections to `$EMBERMESH_BUSY`.
     pub(crate) jobs: u32,
-    /// It is a TCP service whose clients talk to it, or wait for it.
-    pub(crate) is_serving: bool,
     /// When bytes last moved on one of its connections, other than for a run.
     pub(crate) talked_at: Time,
-    /// When its last pause began.
+    /// When its last pause began, and why.
     pub(crate) paused_at: Time,
-    /// Why it is paused no longer than it takes to find the memory.
-    pub(crate) call: Option<Call>,
+    pub(crate) pause_cause: Cause,
+    /// When the first pause after its last request ended.
+    pub(crate) dormant_since: Time,
+    /// Why it should run before its timers are due.
+    pub(crate) wake: Option<Wake>,
+    /// When the driver was last told that it rests.
+    pub(crate) rested_at: Time,
     credit_us: Micros,
-    /// When its last run ended or a connection called for it, or else its start began.
+    /// When its last run ended or a client sent it bytes, or else its start began.
     pub(crate) asked_at: Time,
-    /// Its last veto holds until then.
+    /// Its last veto or its moment lasts until then.
     pub(crate) held_until: Time,
-    /// The part of its grace that a pause for memory has cut off.
-    pub(crate) owed_us: Micros,
-    /// An operator has paused it, so only a request resumes it.
-    pub(crate) is_halted: bool,
     /// It is paused, and claims memory to go on.
     pub(crate) wants_resume: bool,
     /// It retires, and its jobs keep it until then.
     pub(crate) ends_at: Option<Time>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Call {
-    /// It may hold others up, so it runs for a moment.
-    Nap,
-    /// Bytes wait for it.
-    Bytes,
-}
-
 impl Work {
     pub(super) fn new(now: Time) -> Self {
-        Self { asked_at: now, ..Self::default() }
+        Self { asked_at: now, dormant_since: now, ..Self::default() }
+    }
+
+    /// An operator has paused it, so its timers wait.
+    pub(crate) fn is_halted(&self) -> bool {
+        matches!(self.pause_cause, Cause::Operator | Cause::Force)
     }
 
     /// From then on, its work counts no more.
@@ -83,17 +83,35 @@ impl Container {
         let earned_us = if is_unasked { CREDIT_FACTOR * (period_us * u64::from(percent) / 100) } else { 0 };
         work.credit_us = (work.credit_us + earned_us).saturating_sub(period_us).min(MOST_CREDIT_US);
         // A server that computes an answer may take any time.
-        if work.is_serving && work.credit_us >= WORKING_CREDIT_US && earned_us > period_us {
+        if self.connections > 0 && work.credit_us >= WORKING_CREDIT_US && earned_us > period_us {
             work.asked_at = now;
         }
     }
 
-    pub(crate) fn may_nap(&self, now: Time) -> bool {
+    /// A service that had bytes just before its pause may be in the middle of an exchange, so it runs again sooner.
+    pub(crate) fn has_timers_due(&self, now: Time) -> bool {
         let work = &self.work.0;
-        let silence_us = now.since(work.talked_at.max(work.asked_at));
-        self.state() == Lifecycle::Paused
-            && !work.is_halted
-            && now.since(self.since) >= (silence_us / NAP_DIVISOR).max(LEAST_PAUSE_US)
+        let silence_us =
+            if work.talked_at > Time::default() { work.paused_at.since(work.talked_at) } else { Micros::MAX };
+        work.wake.is_some() || now.since(self.since) >= silence_us.clamp(LEAST_PAUSE_US, LONGEST_PAUSE_US)
+    }
+
+    /// When it last had a request, or bytes on a connection.
+    pub(crate) fn active_at(&self) -> Time {
+        self.idle_since.max(self.work.0.talked_at)
+    }
+
+    /// Whether idleness is no reason to pause it.
+    pub(crate) fn stays_awake(&self, cfg: &Config) -> bool {
+        self.never_pauses || (self.is_service() && cfg.idle_services == IdleServices::Run)
+    }
+
+    /// Whether it runs, and has been used within its grace.
+    pub(crate) fn is_lively(&self, now: Time, cfg: &Config) -> bool {
+        let has_idled = self.workload == WorkloadKind::OnDemand
+            && self.unused()
+            && now.since(self.idle_since) >= cfg.pause_after_us(self.slots);
+        self.state() != Lifecycle::Paused && !(has_idled && self.state() == Lifecycle::Warm)
     }
 
     pub(crate) fn is_finishing_work(&self, now: Time) -> bool {

@@ -118,7 +118,8 @@ impl Node {
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
-            && !self.backlog.has_any_of(action);
+            && !self.backlog.has_any_of(action)
+            && !self.env.revivals.has(action);
         if !unused {
             return;
         }

@@ -5,6 +5,7 @@ use crate::input::Input;
 use crate::node::membership::drain::Way;
 use crate::node::placement::forecast::step_in_us;
 use crate::node::placement::home::HomeStep;
+use crate::node::services::revivals::Revival;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Output};
 use crate::parts::cells::CellSteps;
@@ -192,10 +193,10 @@ impl Node {
             }
             Input::ConnectionClosed { container } => self.handle_connection_closed(container),
             Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
-            Input::OthersWait { container } => {
-                if self.pool.get_mut(container).is_some_and(|it| it.call_for_nap(self.now)) {
-                    self.review_pause(container);
-                }
+            Input::WakeRequested { container, wake } => self.handle_wake(container, wake),
+            Input::ServiceRecalled { spec } => {
+                self.env.revivals.add(Revival::recalled(&spec.action, self.memory()));
+                self.learn_spec(spec);
             }
         }
     }

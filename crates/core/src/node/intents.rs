@@ -232,7 +232,7 @@ impl Node {
         self.pool[number].note_if_overruled(number, self.now, &self.env.cfg, &mut self.env.effects);
         match kind {
             IntentKind::Pause => {
-                self.pool.change(number, |it| it.interrupt_work(cause, self.now, &self.env.cfg));
+                self.pool.change(number, |it| (it.work.0.paused_at, it.work.0.pause_cause) = (self.now, cause));
                 if self.moved(number, Lifecycle::Pausing) {
                     self.emit(Output::PauseContainer { container: number });
                 }

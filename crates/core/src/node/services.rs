@@ -3,7 +3,8 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `streams` | runs of services that last, and when they are cut |
-//! | `connections` | what the bytes between containers and TCP services keep awake |
+//! | `wakes` | when a paused service runs without a request |
+//! | `revivals` | when a service starts without one |
 //! | `workers` | services whose instances all run |
 //! | `visitors` | requests for the container that has their session |
 //! | `pacing` | how many of a container's slots are open |
@@ -12,12 +13,13 @@
 //! | `outages` | services that no node can serve just now |
 //! | `local_data` | containers with a database file outside a volume |
 
-pub(super) mod connections;
 pub(super) mod healing;
 mod local_data;
 pub(super) mod outages;
 pub(super) mod overflow;
 mod pacing;
+pub(super) mod revivals;
 pub(super) mod streams;
 mod visitors;
+mod wakes;
 pub(super) mod workers;

@@ -61,9 +61,6 @@ fn why_idle_one_stays(number: u64, idle_due: Option<Time>, memory: Memory<'_>) -
     if container.workload.stays_on() && !container.is_frozen {
         return "It is a worker, or always on.".to_owned();
     }
-    if container.work.0.is_serving {
-        return "Its clients are talking to it, or wait for an answer.".to_owned();
-    }
     if let Some(reason) = container.veto(now, cfg) {
         let left = time(container.work.0.bound(cfg).since(now));
         return if container.is_frozen {
@@ -93,6 +90,12 @@ fn why_idle_one_stays(number: u64, idle_due: Option<Time>, memory: Memory<'_>) -
         }
         .to_owned();
     }
+    if container.connections == 0
+        && memory.outlasts_idleness(number)
+        && (container.is_frozen || container.stays_awake(cfg))
+    {
+        return "It is its service's last container, and goes only if memory is short.".to_owned();
+    }
     let Some(due) = idle_due else {
         return match container.connections {
             0 => "It is kept for its node's next start.".to_owned(),
@@ -108,7 +111,7 @@ fn why_idle_one_stays(number: u64, idle_due: Option<Time>, memory: Memory<'_>) -
         );
     }
     let next = match container.state() {
-        Lifecycle::Warm if !container.never_pauses => "pause",
+        Lifecycle::Warm if !container.stays_awake(cfg) => "pause",
         _ => "removal",
     };
     format!("It has waited {idle} for a call. Its {next} is proposed in {left}, or sooner if memory is short.")

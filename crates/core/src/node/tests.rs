@@ -13,7 +13,6 @@ mod adopt;
 mod bundles;
 mod causes;
 mod cells;
-mod connections;
 mod drain;
 mod fitness;
 mod forecast;
@@ -40,6 +39,7 @@ mod reclaim;
 mod relief;
 mod restarts;
 mod revisions;
+mod revivals;
 mod room;
 mod sequences;
 mod shares;
@@ -54,10 +54,12 @@ mod trials;
 mod turns;
 mod vetoes;
 mod visitors;
+mod wakes;
 mod work;
 mod workers;
 
 use super::*;
+use crate::config::IdleServices;
 use crate::container::Lifecycle;
 use crate::ids::{ActionHash, ActionSpec, ActivationId, ContainerId, Fence, RequestId, Revision, RunId, StreamId};
 use crate::input::RunEnd;
@@ -105,6 +107,11 @@ const ASK: Ask = Ask {
 impl Rig {
     fn new() -> Self {
         Self::with(Config::default())
+    }
+
+    /// As with a `concurrent_grace` or an `idle_timeout` that the user has set.
+    fn with_idle_services(idle_services: IdleServices) -> Self {
+        Self::with(Config { idle_services, ..Config::default() })
     }
 
     fn with(config: Config) -> Self {

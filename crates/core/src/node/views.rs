@@ -112,6 +112,7 @@ impl Node {
             heard,
             drain,
             successions,
+            revivals: &self.env.revivals,
             memory: self.memory(),
         }
     }

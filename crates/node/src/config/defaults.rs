@@ -98,7 +98,7 @@ impl Default for ProtocolSection {
             max_hold: Duration::from_micros(core.max_hold_us),
             vetoes: true,
             pause_grace: Duration::from_micros(core.pause_grace_us),
-            concurrent_grace: Duration::from_micros(core.concurrent_grace_us),
+            concurrent_grace: None,
             idle_timeout: None,
             queue_per_action: 1000,
             queue_bytes: ByteSize::mib(256),

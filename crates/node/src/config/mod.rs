@@ -335,11 +335,11 @@ pub struct ProtocolSection {
     /// Idle for this long, a container is proposed for a pause even if there is room. Default `10s`.
     #[serde(with = "values::duration")]
     pub pause_grace: Duration,
-    /// Replaces `pause_grace` for containers whose action allows concurrency. Default `60s`.
-    #[serde(with = "values::duration")]
-    pub concurrent_grace: Duration,
+    /// Replaces `pause_grace` for containers whose action allows concurrency. Default `60s`. If set, idle services are paused too.
+    #[serde(with = "values::optional_duration", skip_serializing_if = "Option::is_none")]
+    pub concurrent_grace: Option<Duration>,
     /// Paused for this long, a container is proposed for removal. Default `10m`, and up to 8 hours for a last copy that is
-    /// slow to start.
+    /// slow to start. If set, idle services are paused and removed too.
     #[serde(with = "values::optional_duration", skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<Duration>,
     /// The maximum number of queued activations per action. Default 1000.

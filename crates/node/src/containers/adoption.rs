@@ -190,6 +190,10 @@ impl Adopter {
 
     fn adopted(&self, container: u64, found: &Found) {
         tracing::info!(was = found.id, container = %self.context.identity().container_id(container), "a container is taken over");
+        if let Some(local) = self.containers.get(container).filter(|_| found.paused) {
+            local.traffic.set_paused(true);
+            self.containers.attend_pause(container);
+        }
         self.context.step(Input::ContainerAdopted { container, paused: found.paused, was_running: found.was_running });
         self.containers.allowances.report_held(container);
     }

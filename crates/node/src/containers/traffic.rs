@@ -1,22 +1,22 @@
-//! Notes what a container's TCP connections carry, and tells the core. Bytes cost a few stores, and the core a step each second.
+//! Notes what a container's TCP connections carry, and tells the core. Bytes cost a few stores, and the core two steps a second.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::Ordering::{AcqRel, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use embermesh_core::{ContainerId, Input, input};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::context::Context;
 
-const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// A client that has waited for so many reports may be waiting for another's lock. The others are told as often.
-const LONG_WAIT: u32 = 4;
+const REPORT_EVERY: Duration = Duration::from_millis(500);
+/// Further paused servers of one container are woken only by its bytes.
+const MOST_PAUSED_SERVERS: usize = 64;
 /// A server that has sent bytes so lately may be in the middle of an answer.
 const ANSWERING_US: u64 = 500_000;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -32,11 +32,10 @@ pub(crate) struct Traffic {
     was_asked: AtomicBool,
     /// Rung for the first bytes after a report.
     news: Notify,
-    is_paused: AtomicBool,
-    /// The core knows that it has had questions lately, or is being told.
-    is_serving: AtomicBool,
-    /// Rung for a pause and for a first question, after which no report may wait.
-    urgency: Notify,
+    /// From the beginning of a pause to the end of the resume.
+    is_paused: watch::Sender<bool>,
+    /// The servers to which it is connected that have been paused since its last request, and when it heard of that.
+    paused_servers: Mutex<BTreeMap<ContainerId, Instant>>,
     is_watched: AtomicBool,
     /// The connections to its server, by their addresses in memory.
     links: Mutex<HashMap<usize, Arc<Link>>>,
@@ -49,8 +48,8 @@ pub(crate) struct Traffic {
 #[derive(Debug)]
 struct Link {
     client: Option<ContainerId>,
-    /// 0 if the server has had the last word. Otherwise it rises with each report.
-    waits: AtomicU32,
+    /// The client has had the last word.
+    is_unanswered: AtomicBool,
     /// From `began` to the server's last bytes.
     answered_us: AtomicU64,
 }
@@ -71,9 +70,8 @@ impl Traffic {
             moved_us: AtomicU64::default(),
             was_asked: AtomicBool::default(),
             news: Notify::new(),
-            is_paused: AtomicBool::default(),
-            is_serving: AtomicBool::default(),
-            urgency: Notify::new(),
+            is_paused: watch::Sender::default(),
+            paused_servers: Mutex::default(),
             is_watched: AtomicBool::default(),
             links: Mutex::default(),
             retires: CancellationToken::new(),
@@ -89,20 +87,16 @@ impl Traffic {
 
     /// Has to be called while a run holds a slot.
     pub(crate) fn attach(self: &Arc<Self>, client: Option<ContainerId>, context: &Arc<Context>) -> Attachment {
-        let link = Arc::new(Link { client, waits: AtomicU32::default(), answered_us: AtomicU64::default() });
+        let link = Arc::new(Link { client, is_unanswered: AtomicBool::default(), answered_us: AtomicU64::default() });
         self.links.lock().insert(Arc::as_ptr(&link).addr(), link.clone());
         context.step(Input::ConnectionOpened { container: self.container });
         Attachment { traffic: self.clone(), link, context: context.clone() }
     }
 
-    /// Reports from the first call until the container ends. `nudge` gets the clients that may hold others up.
-    pub(crate) fn watch(
-        self: &Arc<Self>,
-        context: &Arc<Context>,
-        nudge: impl Fn(BTreeSet<ContainerId>) + Send + 'static,
-    ) {
+    /// Reports from the first call until the container ends.
+    pub(crate) fn watch(self: &Arc<Self>, context: &Arc<Context>) {
         if !self.is_watched.swap(true, Relaxed) {
-            let reports = self.clone().report(context.clone(), nudge);
+            let reports = self.clone().report(context.clone());
             let ends = self.ends.clone();
             context
                 .lifecycle()
@@ -111,10 +105,36 @@ impl Traffic {
     }
 
     pub(super) fn set_paused(&self, is_paused: bool) {
-        self.is_paused.store(is_paused, Release);
-        if is_paused {
-            self.urgency.notify_one();
+        self.is_paused.send_replace(is_paused);
+    }
+
+    pub(super) async fn resumed(&self) {
+        self.is_paused.subscribe().wait_for(|is_paused| !is_paused).await.ok();
+    }
+
+    /// The containers that are connected to its server.
+    pub(super) fn clients(&self) -> BTreeSet<ContainerId> {
+        self.links.lock().values().filter_map(|link| link.client.clone()).collect()
+    }
+
+    pub(crate) fn has_paused_servers(&self) -> bool {
+        self.is_watched.load(Relaxed) && !self.paused_servers.lock().is_empty()
+    }
+
+    pub(super) fn paused_servers(&self) -> BTreeMap<ContainerId, Instant> {
+        self.paused_servers.lock().clone()
+    }
+
+    pub(super) fn note_paused_server(&self, server: ContainerId) {
+        let mut servers = self.paused_servers.lock();
+        if servers.len() < MOST_PAUSED_SERVERS {
+            servers.insert(server, Instant::now());
         }
+    }
+
+    /// Keeps the servers that have been paused again meanwhile.
+    pub(super) fn note_woken(&self, woken: &BTreeMap<ContainerId, Instant>) {
+        self.paused_servers.lock().retain(|server, heard_at| woken.get(server) != Some(heard_at));
     }
 
     /// Each connection is closed once its server owes it nothing.
@@ -124,6 +144,18 @@ impl Traffic {
 
     pub(super) fn end(&self) {
         self.ends.cancel();
+    }
+
+    /// Lets a server that is about to be stopped finish the exchanges that are under way.
+    pub(super) async fn await_answers(&self, patience: Duration) {
+        self.retire();
+        let is_answering = || self.links.lock().values().any(|link| link.is_under_way(self.age_us()));
+        let answered = async {
+            while !*self.is_paused.borrow() && is_answering() {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(patience, answered).await.ok();
     }
 
     /// A server may wait for its clients to leave before it exits.
@@ -141,30 +173,15 @@ impl Traffic {
         self.ends.cancelled().await;
     }
 
-    async fn report(self: Arc<Self>, context: Arc<Context>, nudge: impl Fn(BTreeSet<ContainerId>)) {
-        let (mut told, mut due, mut ticks) = (input::Traffic::default(), Instant::now(), 0_u32);
+    async fn report(self: Arc<Self>, context: Arc<Context>) {
+        let mut is_paused = self.is_paused.subscribe();
         loop {
-            if Instant::now() >= due {
-                (due, ticks) = (Instant::now() + REPORT_EVERY, ticks.wrapping_add(1));
-                if self.count_waits() >= LONG_WAIT && ticks.is_multiple_of(LONG_WAIT) {
-                    nudge(self.silent_clients());
-                }
-            }
-            self.is_serving.store(false, Relaxed);
-            let traffic = self.take();
-            self.is_serving.fetch_or(traffic.was_asked || traffic.owes, Relaxed);
-            let has_moved = traffic.moved_ago_us.is_some();
-            if has_moved || traffic != told {
+            self.news.notified().await;
+            if let Some(traffic) = self.take() {
                 context.step(Input::TrafficSeen { container: self.container, traffic });
             }
-            told = traffic;
-            let is_throttled = has_moved && !self.is_paused.load(Acquire);
-            tokio::select! {
-                biased;
-                () = self.news.notified(), if !is_throttled => {}
-                () = self.urgency.notified(), if is_throttled => {}
-                () = sleep_until(due), if traffic != input::Traffic::default() => {}
-            }
+            // No bytes for a paused container may wait.
+            timeout(REPORT_EVERY, is_paused.wait_for(|is_paused| *is_paused)).await.ok();
         }
     }
 
@@ -175,25 +192,13 @@ impl Traffic {
     }
 
     /// Bytes that come meanwhile are in this report or in the next.
-    fn take(&self) -> input::Traffic {
-        let moved_us = Some(self.moved_us.swap(0, AcqRel)).filter(|us| *us > 0);
-        input::Traffic {
-            moved_ago_us: moved_us.map(|us| self.age_us().saturating_sub(us)),
-            was_asked: moved_us.is_some() && self.was_asked.swap(false, Relaxed),
-            owes: self.links.lock().values().any(|link| link.is_owed()),
-        }
-    }
-
-    /// Returns the longest.
-    fn count_waits(&self) -> u32 {
-        let count = |link: &Arc<Link>| {
-            link.waits.try_update(Relaxed, Relaxed, |waits| (waits > 0).then(|| waits.saturating_add(1))).unwrap_or(0)
-        };
-        self.links.lock().values().map(count).max().unwrap_or(0)
-    }
-
-    fn silent_clients(&self) -> BTreeSet<ContainerId> {
-        self.links.lock().values().filter(|link| !link.is_owed()).filter_map(|link| link.client.clone()).collect()
+    fn take(&self) -> Option<input::Traffic> {
+        let moved_us = Some(self.moved_us.swap(0, AcqRel)).filter(|us| *us > 0)?;
+        Some(input::Traffic {
+            moved_ago_us: self.age_us().saturating_sub(moved_us),
+            was_asked: self.was_asked.swap(false, Relaxed),
+            is_unanswered: self.links.lock().values().any(|link| link.is_unanswered.load(Relaxed)),
+        })
     }
 
     fn age_us(&self) -> u64 {
@@ -202,24 +207,21 @@ impl Traffic {
 }
 
 impl Link {
-    fn is_owed(&self) -> bool {
-        self.waits.load(Relaxed) > 0
+    fn is_under_way(&self, age_us: u64) -> bool {
+        self.is_unanswered.load(Relaxed) || age_us < self.answered_us.load(Relaxed) + ANSWERING_US
     }
 }
 
 impl Attachment {
     pub(crate) fn note_question(&self) {
-        self.link.waits.store(1, Relaxed);
+        self.link.is_unanswered.store(true, Relaxed);
         self.traffic.was_asked.store(true, Relaxed);
         self.traffic.note_bytes();
-        if !self.traffic.is_serving.swap(true, Relaxed) {
-            self.traffic.urgency.notify_one();
-        }
     }
 
     pub(crate) fn note_answer(&self) {
         let age_us = self.traffic.age_us();
-        self.link.waits.store(0, Relaxed);
+        self.link.is_unanswered.store(false, Relaxed);
         self.link.answered_us.store(age_us, Relaxed);
         self.traffic.note_bytes_at(age_us);
     }
@@ -227,14 +229,14 @@ impl Attachment {
     /// Returns when the server is about to be stopped, with whether that breaks an exchange off.
     pub(crate) async fn closed(&self) -> bool {
         self.traffic.closes.cancelled().await;
-        self.link.is_owed() || self.traffic.age_us() < self.link.answered_us.load(Relaxed) + ANSWERING_US
+        self.link.is_under_way(self.traffic.age_us())
     }
 
     /// Returns when the server should get no more of the client's bytes.
     pub(crate) async fn closing(&self) {
         let answered = async {
             self.traffic.retires.cancelled().await;
-            while self.link.is_owed() {
+            while self.link.is_unanswered.load(Relaxed) {
                 sleep(LOOK_EVERY).await;
             }
         };

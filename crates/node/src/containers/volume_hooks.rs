@@ -30,7 +30,11 @@ pub(crate) trait VolumeHooks: Send + Sync {
     /// Comes before the container's connection to another service is passed on.
     async fn note_contact(&self, container: u64);
 
+    /// Until its resume, its files don't change.
     fn note_pause(&self, container: u64);
+
+    /// This is a good time for a copy.
+    fn note_rest(&self, container: u64);
 
     /// Comes before a container is stopped. If it seeds a volume, the result makes the last copy, and is awaited after the stop.
     async fn before_stop<'a>(&'a self, container: u64) -> Option<BoxFuture<'a, ()>>;

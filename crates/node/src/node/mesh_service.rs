@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use embermesh_core::input::Wake;
 use embermesh_core::output::Output;
 use embermesh_core::policy::VetoReason;
 use embermesh_core::{Epoch, Input};
@@ -116,6 +117,21 @@ impl Mesh for Service {
         let entry = self.node.actions.known_at_least(&message.action, &message.revision, &from).await;
         let spec = entry.map(|entry| self.node.actions.catalog().spec(&entry));
         self.node.context.step(Input::StartAheadReceived { message: Box::new(message), spec });
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn paused(&self, request: Request<v1::PausedRequest>) -> Reply<v1::Ack> {
+        let v1::PausedRequest { server, clients } = self.authorized(request)?;
+        let clients: Result<Vec<_>, _> = clients.into_iter().map(Some).map(convert::container).collect();
+        self.node.containers.waker.note_pause(&convert::container(server)?, &clients?);
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn wake(&self, request: Request<v1::WakeRequest>) -> Reply<v1::Ack> {
+        let waker = &self.node.containers.waker;
+        if let Some(container) = waker.own_number(&convert::container(self.authorized(request)?.server)?) {
+            waker.wake(container, Wake::Request).await;
+        }
         Ok(Response::new(v1::Ack {}))
     }
 

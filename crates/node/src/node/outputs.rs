@@ -41,6 +41,7 @@ impl Executor for Parts {
                 containers.spawn_remove(container, removal, Input::RemoveEnded { container })
             }
             Output::Protect { container, is_protected } => containers.pager.protect(container, is_protected),
+            Output::ServiceRests { container } => containers.volumes.note_rest(container),
             Output::OfferVolume { action, heir } => self.volumes.spawn_offer(action, heir),
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use embermesh_core::config::IdleServices;
 use embermesh_core::policy::Policies;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_engine::{Engine, Runtime};
@@ -398,6 +399,8 @@ impl Node {
             lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
         parts.actions.report_kept_warm();
+        let (actions, context) = (parts.actions.clone(), parts.context.clone());
+        lifecycle.track(async move { vital(crate::containers::running_services::keep(&actions, &context)).await });
         lifecycle.until_stopped(parts.volumes.clone().tend());
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
@@ -570,7 +573,12 @@ fn protocol_config(config: &NodeConfig) -> embermesh_core::Config {
         urgent_window_us: us(protocol.urgent_window),
         max_hold_us: us(protocol.max_hold),
         pause_grace_us: us(protocol.pause_grace),
-        concurrent_grace_us: us(protocol.concurrent_grace),
+        concurrent_grace_us: protocol.concurrent_grace.map_or(usual.concurrent_grace_us, us),
+        idle_services: match (protocol.concurrent_grace, protocol.idle_timeout) {
+            (None, None) => IdleServices::Run,
+            (Some(_), None) => IdleServices::Pause,
+            (_, Some(_)) => IdleServices::Remove,
+        },
         idle_timeout_us: protocol.idle_timeout.map_or(usual.idle_timeout_us, us),
         longest_idle_us: protocol.idle_timeout.map_or(usual.longest_idle_us, us),
         gossip_interval_us: us(config.gossip.interval),

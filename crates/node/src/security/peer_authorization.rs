@@ -151,6 +151,18 @@ impl Sender for v1::StartAheadRequest {
     }
 }
 
+impl Sender for v1::PausedRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.server.as_ref().is_some_and(|server| server.owner == caller.node)
+    }
+}
+
+impl Sender for v1::WakeRequest {
+    fn is_from(&self, _: &Identity) -> bool {
+        true
+    }
+}
+
 impl Sender for v1::DemandRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         self.from == caller.node

@@ -3,19 +3,17 @@
 //! Its run ends as soon as the server has accepted it. From then on it belongs to the server's container, and no lease, age or
 //! silence ends it. The nodes at both ends tell their cores what it carries.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::{ContainerId, Input, NodeId};
+use embermesh_core::ContainerId;
 use embermesh_engine::EngineError;
 use embermesh_engine::network::internal::Connection;
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_http::Stream;
-use embermesh_proto::v1;
 use http::Method;
 use http_body_util::BodyExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -26,7 +24,6 @@ use super::pump::{Sink, Tunnel};
 use super::seats::Seat;
 use super::slot::Slot;
 use super::sticky::Tokens;
-use super::wire::Sender;
 use super::{Errand, Error, Offer, Rest, Sent, Services};
 use crate::actions::registry::entity::Action;
 use crate::containers::LocalContainer;
@@ -38,7 +35,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const LAST_BYTES: Duration = Duration::from_secs(5);
 /// How long a client may take to hear that its server has closed. An earlier drop would overtake that with a reset.
 const LINGER: Duration = Duration::from_secs(1);
-const NUDGE_PATIENCE: Duration = Duration::from_secs(2);
 const CUT_OFF: &str = "the server has ended in the middle of an exchange";
 
 /// A connection that its server has accepted. Dropping it resets it.
@@ -100,7 +96,8 @@ impl Services {
         action: &Arc<Action>,
         client: Option<ContainerId>,
     ) -> Result<Opened, Error> {
-        let traffic = client.as_ref().and_then(|id| Some(self.watched(&self.containers.get(id.number)?.traffic)));
+        let traffic = client.as_ref().and_then(|id| Some(self.containers.get(id.number)?.traffic.clone()));
+        traffic.iter().for_each(|traffic| traffic.watch(&self.context));
         let ticket = self.admit(action, 0).await?;
         let mut offer = Offer::of(Method::CONNECT, Errand::Connection { client });
         let mut report = self.report(action, &mut offer.head);
@@ -127,41 +124,9 @@ impl Services {
     }
 
     /// Ends the run.
-    pub(super) fn opened(self: &Arc<Self>, server: Tunnel, mut slot: Slot) -> Opened {
-        slot.attachment.iter().for_each(|attachment| drop(self.watched(&attachment.traffic)));
+    pub(super) fn opened(&self, server: Tunnel, mut slot: Slot) -> Opened {
+        slot.attachment.iter().for_each(|attachment| attachment.traffic.watch(&self.context));
         Opened { server, attachment: slot.attachment.take(), client: None, _seat: slot.seat.take() }
-    }
-
-    /// A server keeps a client waiting, and these containers are connected to it too.
-    pub(super) fn nudge_own(&self, clients: &[String]) {
-        let clients = clients.iter().filter_map(|client| client.parse::<ContainerId>().ok());
-        for client in clients.filter(|client| *client == self.context.identity().container_id(client.number)) {
-            self.context.step(Input::OthersWait { container: client.number });
-        }
-    }
-
-    fn watched(self: &Arc<Self>, traffic: &Arc<Traffic>) -> Arc<Traffic> {
-        let services = self.clone();
-        traffic.watch(&self.context, move |clients| services.nudge(clients));
-        traffic.clone()
-    }
-
-    /// A nudge that is lost is repeated, as long as the wait lasts.
-    fn nudge(&self, clients: BTreeSet<ContainerId>) {
-        let mut by_node = BTreeMap::<NodeId, Vec<String>>::new();
-        for client in clients {
-            by_node.entry(client.owner.clone()).or_default().push(client.to_string());
-        }
-        self.nudge_own(&by_node.remove(self.context.id()).unwrap_or_default());
-        for (node, others_wait) in by_node {
-            let Some(peer) = self.membership.peers().proxy_client(&node) else { continue };
-            let send = async move {
-                let (response, stream) = peer.open_stream().await.ok()?;
-                Sender(stream).message(&v1::ProxyRequest { others_wait, ..Default::default() }, Some(&[])).ok()?;
-                response.await.ok()
-            };
-            self.context.lifecycle().for_one_call(async move { drop(timeout(NUDGE_PATIENCE, send).await) });
-        }
     }
 }
 

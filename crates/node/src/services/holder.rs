@@ -98,7 +98,6 @@ impl Services {
                 }
                 Errand::Request | Errand::Command(_) => None,
             },
-            others_wait: Vec::new(),
         };
         let opened = owner.open_stream().await;
         let (response, stream) = opened.inspect_err(|error| tracing::debug!(%error, "no proxy connection")).ok()?;

@@ -27,6 +27,9 @@ impl Services {
         slot.runs_command = offer.exec().is_some();
         let head = async {
             offer.errand.check(&local.entry)?;
+            if local.traffic.has_paused_servers() {
+                Box::pin(self.containers.waker.wake_servers_of(&local)).await;
+            }
             match &offer.errand {
                 Errand::Request => {}
                 Errand::Command(exec) => return Box::pin(self.exec_in(container, exec)).await,

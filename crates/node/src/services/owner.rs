@@ -13,7 +13,7 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::proxy_reply::Reply;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{Method, Request, StatusCode};
+use http::{Request, StatusCode};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -41,8 +41,6 @@ enum Asked {
     Run(Run),
     /// A container of that service for one command, which needs no lease.
     OneOff(ActionId),
-    /// These containers may hold up another client of their server.
-    Naps(Vec<String>),
 }
 
 impl Services {
@@ -68,10 +66,6 @@ impl Services {
             Ok((Asked::OneOff(service), offer, incoming)) => {
                 Box::pin(self.serve_one_off(&service, offer, incoming, Replies::Unopened(respond))).await
             }
-            Ok((Asked::Naps(clients), ..)) => {
-                self.nudge_own(&clients);
-                respond.send_response(http::Response::new(()), true).map(drop).map_err(Into::into)
-            }
             Err(error) => {
                 respond.send_reset(Reason::REFUSED_STREAM);
                 Err(error)
@@ -96,10 +90,6 @@ impl Services {
         }
         let mut receiver = Receiver::new(stream.into_body());
         let request: v1::ProxyRequest = timeout(FIRST_MESSAGE, receiver.message()).await??;
-        if !request.others_wait.is_empty() {
-            authorize(self.keyring.as_deref(), Some(&holder.caller), &AnyMember)?;
-            return Ok((Asked::Naps(request.others_wait), Offer::of(Method::GET, Errand::Request), Body::default()));
-        }
         let fresh_of = request.command.as_ref().and_then(|command| command.fresh_of.split_once('/'));
         let fresh_of = fresh_of.map(|(namespace, name)| ActionId::new(namespace, name));
         let exec = request.command.map(|command| Box::new(Exec::from_message(command)));

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use embermesh_core::input::Wake;
 use embermesh_core::volume::pace::{NextPass, next_pass};
 use embermesh_proto::v1::VolumePieces;
 use embermesh_proto::v1::volume_request::Step;
@@ -67,6 +68,12 @@ impl<'v> Capture<'v> {
     }
 
     pub(super) async fn take(&mut self, sink: Sink<'_>) -> Result<(), Error> {
+        // A copy follows each pause, so it must not end that.
+        if let Some(container) =
+            self.volumes.mounter.volume_user(&self.volume.id).filter(|_| !matches!(sink, Sink::Peer(_)))
+        {
+            self.volumes.containers.waker.wake(container, Wake::Backup).await;
+        }
         for passes in 1.. {
             if self.pass(sink, Writers::Running).await? {
                 break;

@@ -28,6 +28,7 @@ fn common_config(setting: &Setting) -> Config {
         window_us: 150 * MS,
         urgent_window_us: 30 * MS,
         max_hold_us: 400 * MS,
+        idle_services: embermesh_core::config::IdleServices::Remove,
         pause_grace_us: 300 * MS,
         concurrent_grace_us: 500 * MS,
         idle_timeout_us: SECOND,

@@ -561,6 +561,7 @@ impl Setting {
             window_us: 3_000,
             urgent_window_us: 500,
             max_hold_us: 4_000,
+            idle_services: embermesh_core::config::IdleServices::Remove,
             pause_grace_us: 4_000,
             concurrent_grace_us: 4_000,
             idle_timeout_us,

@@ -223,7 +223,7 @@ pub(super) fn protocol() -> ProtocolSection {
         urgent_window: ms(50),
         max_hold: ms(1_000),
         pause_grace: ms(600),
-        concurrent_grace: ms(1_000),
+        concurrent_grace: Some(ms(1_000)),
         idle_timeout: Some(ms(2_000)),
         queue_per_action: 12,
         wait: ms(300),

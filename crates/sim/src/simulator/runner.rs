@@ -467,7 +467,7 @@ fn settles_within(setting: &Setting) -> Duration {
     let queue = Duration::from_millis(longest_ms) * protocol.queue_per_action;
     let waits = protocol.max_memory_wait + protocol.drain_deadline;
     let leases = protocol.max_lease_age + protocol.ttl + protocol.grace;
-    let idle = protocol.concurrent_grace
+    let idle = protocol.concurrent_grace.unwrap_or_default()
         + protocol.idle_timeout.unwrap_or_default()
         + (protocol.window + protocol.max_hold) * 2;
     let votes = setting.journal.abandon_after * (setting.journal.copies - 1);

@@ -75,7 +75,7 @@ impl Stack {
         let mut random = Rng::new(options.seed, "stack");
         let stack = Self { connections: [2, 16][random.index(2)], workers: 1 + random.index(2) };
         let length_ms = Span(options.length).as_ms();
-        let grace_ms = Span(setting.protocol.concurrent_grace).as_ms();
+        let grace_ms = Span(setting.protocol.concurrent_grace.unwrap_or_default()).as_ms();
         let talk = |_| Event {
             at_ms: random.below(length_ms),
             what: Op::Talk(Talk {

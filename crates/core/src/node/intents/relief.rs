@@ -9,7 +9,7 @@ use crate::node::membership::offers::movable;
 use crate::node::views::{Memory, without_volume};
 use crate::node::{Action, Node};
 use crate::output::{IntentKind, Output};
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{Micros, SECOND};
 
 /// A container that has had a run within this time stays.
 const LEAST_IDLE_US: Micros = 60 * SECOND;
@@ -21,7 +21,7 @@ impl Node {
         if !self.memory().keeps_paging() || !self.hosts().trades_offers() || !self.successions.is_empty() {
             return;
         }
-        let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && has_no_visitors(c, self.now));
+        let unvisited = self.pool.iter().filter(|(_, c)| c.intent.is_none() && has_no_visitors(c, self.memory()));
         let mut unvisited = Vec::from_iter(unvisited.map(|(number, c)| (c.resident_mb(), number)));
         unvisited.sort_unstable();
         if let Some((_, original)) = unvisited.iter().find(|(_, number)| is_replaced(*number, self.memory())) {
@@ -76,8 +76,10 @@ fn is_replaced(number: u64, memory: Memory<'_>) -> bool {
 }
 
 /// Many servers give a cookie to any monitor or crawler, so only sessions that clients have used count.
-fn has_no_visitors(container: &Container, now: Time) -> bool {
-    container.state() == Lifecycle::Paused
+fn has_no_visitors(container: &Container, memory: Memory<'_>) -> bool {
+    let Memory { now, cfg, .. } = memory;
+    let could_pause = container.takes_work() && container.unused() && container.veto(now, cfg).is_none();
+    (container.state() == Lifecycle::Paused || (container.is_service() && could_pause && !container.never_pauses))
         && !container.has_used_sessions(now)
         && container.connections == 0
         && now.since(container.idle_since) >= LEAST_IDLE_US
@@ -87,6 +89,6 @@ impl Memory<'_> {
     /// Whether the move of an offered volume may go on. A visitor ends it.
     pub fn offers_volume(&self, name: &ActionId) -> bool {
         let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(self.pool));
-        containers.all(|(_, container)| has_no_visitors(container, self.now))
+        containers.all(|(_, container)| has_no_visitors(container, *self))
     }
 }

@@ -8,21 +8,17 @@
 //! | an update or a drain | it retires, and stays until a deadline | no effect |
 
 use crate::config::Config;
-use crate::container::{Call, Cause, Container, LEAST_PAUSE_US, Lifecycle};
+use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
 use crate::node::pool::engine::end_cause;
-use crate::node::services::connections::has_conversation;
 use crate::node::services::streams::is_in_the_way;
 use crate::node::views::Starts;
-use crate::node::{Action, Node, Timer};
+use crate::node::{Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::parts::effects::Effects;
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
-
-/// A TCP service that retires has `stream_grace` divided by this for the answers that it owes. Its new clients wait meanwhile.
-const LAST_ANSWERS_DIVISOR: u64 = 4;
 
 impl Node {
     pub(in crate::node) fn handle_busy_began(&mut self, number: u64) {
@@ -30,18 +26,20 @@ impl Node {
         container.work.0.jobs += 1;
         if self.pool[number].veto(self.now, self.cfg()).is_some() {
             self.object_to_round(number);
+        } else {
+            self.note_work(number);
         }
-        self.note_work(number);
         self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
         self.review_exit(number);
-        self.arm_idle(number);
     }
 
-    /// The program has shown that it is at work. [`Container::note_work`] has to follow.
+    /// The program has shown that it is at work.
     pub(in crate::node) fn object_to_round(&mut self, number: u64) {
         if !self.pool[number].intent.as_ref().is_some_and(|it| it.cause.insists() || it.cause.asks_heir()) {
             self.note_use(number);
         }
+        self.note_work(number);
+        self.arm_idle(number);
     }
 
     pub(in crate::node) fn handle_busy_ended(&mut self, number: u64) {
@@ -91,20 +89,11 @@ impl Node {
             self.review_exit(number);
             self.end_if_retired(number);
         }
-        let paused = self.pool.paused().filter(|(_, c)| c.is_service() || c.work.0.talked_at > Time::default());
-        Vec::from_iter(paused.map(|(number, _)| number)).into_iter().for_each(|number| self.review_pause(number));
-    }
-
-    /// Claims the memory for a paused container that has to go on without a request.
-    pub(in crate::node) fn review_pause(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number).filter(|c| c.state() == Lifecycle::Paused) else {
-            return;
-        };
-        let (name, wants_resume) = (container.action.clone(), should_resume(container, self.starts()));
-        self.pool.change(number, |container| container.work.0.wants_resume = wants_resume);
-        let lacks_claim = |action: &Action| self.memory().awaited_paused(action) > action.claims.count() as usize;
-        if wants_resume && self.actions.get(&name).is_some_and(lacks_claim) {
-            self.claim(&name);
+        let paused = self.pool.paused().filter(|(_, c)| c.is_service() || c.work.0.wake.is_some());
+        self.review_pauses(paused.map(|(number, _)| number).collect());
+        let resting = self.pool.active().filter(|(_, container)| container.begins_to_rest(self.now, self.cfg()));
+        for container in Vec::from_iter(resting.map(|(number, _)| number)) {
+            self.pool.change(container, |it| it.rest(container, self.now, &mut self.env.effects));
         }
     }
 
@@ -137,22 +126,21 @@ impl Node {
 }
 
 impl Container {
-    /// A pause commits. One for memory leaves a service the rest of its grace, in which it may have work that shows in no way.
-    pub(in crate::node) fn interrupt_work(&mut self, cause: Cause, now: Time, cfg: &Config) {
-        let left_us = (self.idle_since + cfg.pause_after_us(self.slots)).since(now);
-        let is_owed = self.is_service() && cause.is_urgent() && self.runs_started > 0;
-        self.work.0.paused_at = now;
-        self.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
-        self.work.0.owed_us = if is_owed { left_us } else { 0 };
+    /// It has been paused, or idle for a grace. The driver hears of that once after each use.
+    pub(in crate::node) fn rest(&mut self, number: u64, now: Time, effects: &mut Effects) {
+        if self.is_service() && self.work.0.rested_at <= self.active_at() {
+            self.work.0.rested_at = now;
+            self.count_requests();
+            effects.emit(Output::ServiceRests { container: number });
+        }
     }
 
-    /// A resume has ended.
-    pub(in crate::node) fn continue_work(&mut self, now: Time, cfg: &Config) {
-        let is_called = self.work.0.call.take() == Some(Call::Bytes);
-        if std::mem::take(&mut self.work.0.wants_resume) && !is_called {
-            self.idle_since = now - cfg.pause_after_us(self.slots).saturating_sub(self.work.0.owed_us.max(SECOND));
-            self.fresh = None;
-        }
+    fn begins_to_rest(&self, now: Time, cfg: &Config) -> bool {
+        self.work.0.rested_at <= self.active_at()
+            && now.since(self.active_at()) >= cfg.pause_after_us(self.slots)
+            && self.stays_awake(cfg)
+            && self.takes_work()
+            && self.unused()
     }
 
     pub(in crate::node) fn note_if_overruled(&self, number: u64, now: Time, cfg: &Config, effects: &mut Effects) {
@@ -180,37 +168,6 @@ impl Container {
     }
 }
 
-fn should_resume(container: &Container, starts: Starts<'_>) -> bool {
-    let Starts { now, cfg, claims, drain, .. } = starts;
-    let Some(action) = starts.actions.get(&container.action) else { return false };
-    let work = &container.work.0;
-    // It was paused while it had no agent.
-    if container.never_pauses && work.owed_us > 0 && !work.is_halted && !drain.is_active() {
-        return true;
-    }
-    if has_conversation(container, starts) {
-        return true;
-    }
-    let is_due = (container.since + LEAST_PAUSE_US..work.bound(cfg)).contains(&now);
-    if !is_due || work.is_halted || container.state() != Lifecycle::Paused || drain.is_active() {
-        return false;
-    }
-    let watermark_mb = claims.watermark(cfg.memory_mb, now).map_or(0, |(mb, _)| mb);
-    let rise_mb = container.resumed_mb() - container.charge_mb;
-    let has_room = |spare_mb: u64| claims.queued().is_empty() && starts.memory.free_mb() >= rise_mb + spare_mb;
-    match container.veto(now, cfg) {
-        Some(VetoReason::Busy) => true,
-        Some(_) => has_room(0),
-        // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
-        None => {
-            work.owed_us > 0
-                && !container.is_asleep()
-                && has_room(watermark_mb)
-                && !starts.quotas.counts_memory(&action.spec)
-        }
-    }
-}
-
 fn time_to_finish_us(container: &Container, starts: Starts<'_>) -> Micros {
     let Starts { cfg, drain, .. } = starts;
     if !matches!(
@@ -223,13 +180,7 @@ fn time_to_finish_us(container: &Container, starts: Starts<'_>) -> Micros {
     ) {
         return 0;
     }
-    let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
-        cfg.stream_grace_us / LAST_ANSWERS_DIVISOR
-    } else if is_in_the_way(container, starts) {
-        cfg.stream_grace_us
-    } else {
-        cfg.max_work_us
-    };
+    let most_us = if is_in_the_way(container, starts) { cfg.stream_grace_us } else { cfg.max_work_us };
     if !drain.is_active() {
         return most_us;
     }

@@ -38,8 +38,9 @@ impl Node {
             Refresh::Publish { slot } => self.advertiser().advertise(name, slot, hash, advert),
             // A list can't tell peers whether a container is there already, which matters if its start is slow.
             Refresh::List
-                if advert.containers() > advert.paused
-                    && self.costs().is_slow(action)
+                if action.current(&self.pool).any(|(_, it)| {
+                    !it.is_ending() && it.state() != Lifecycle::Pausing && it.is_lively(self.now, self.cfg())
+                }) && self.costs().is_slow(action)
                     && let Some((other, slot)) = slot_to_vacate(&self.own_adverts, self.costs()) =>
             {
                 self.advertiser().move_to_list(&other);
@@ -107,10 +108,10 @@ impl Advertiser<'_> {
     }
 }
 
-/// An advertised action that is quick to start, or only paused, and its slot.
+/// An advertised action that is quick to start, or only paused or idle, and its slot.
 fn slot_to_vacate(adverts: &OwnAdverts, costs: Costs<'_>) -> Option<(ActionId, usize)> {
     let advertised = adverts.published().filter_map(|(hash, _)| costs.actions.with_hash(hash));
-    let is_awake = |action: &Action| action.current(costs.pool).any(|(_, it)| it.state() != Lifecycle::Paused);
+    let is_awake = |action: &Action| action.current(costs.pool).any(|(_, it)| it.is_lively(costs.now, costs.cfg));
     let action = advertised.filter(|it| !is_awake(it) || !costs.is_slow(it)).min_by_key(|it| is_awake(it))?;
     Some((action.spec.action.clone(), action.published?.slot()))
 }

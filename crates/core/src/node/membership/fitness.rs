@@ -28,6 +28,7 @@ impl Node {
         self.review_failed_starts();
         self.review_work();
         self.review_workers();
+        self.review_revivals();
         self.follow_fitness();
     }
 

@@ -195,7 +195,9 @@ impl Successions {
             if container.is_service() && drain.is_adoptable(container) {
                 return None;
             }
-            let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0
+            let is_needed = container.state() == Lifecycle::Warm
+                && container.runs_started > 0
+                && container.is_lively(now, starts.cfg)
                 || memory.is_last_copy(number) && now.since(container.idle_since) < IN_USE_US
                 || actions.calls_waiting(&container.action) > 0
                 || memory.is_kept_warm(number);

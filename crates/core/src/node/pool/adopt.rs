@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
+use crate::input::Wake;
 use crate::mutations::{Mutation, on};
 use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
@@ -58,10 +59,10 @@ impl Node {
         }
         let needs_peers =
             self.actions.get(&container.action).is_some_and(|it| adoption_needs_peers(&it.spec, self.copies()));
-        let grace_us = self.cfg().pause_after_us(container.slots);
         let Some(container) = self.pool.get_mut(number) else { return };
-        if (was_running || container.never_pauses) && container.is_service() {
-            container.work.0.owed_us = grace_us;
+        // It was paused only because it had no agent, and bytes may have come since.
+        if paused && (was_running || container.never_pauses) && container.is_service() {
+            container.work.0.wake = Some(Wake::Bytes);
         }
         if paused && needs_peers {
             container.start.awaits_permit = true;

@@ -1,6 +1,7 @@
 //! Own containers coming up, pausing and ending, as the engine reports it.
 
-use crate::container::{Container, Lifecycle, OpenIntent, STUCK_CALL_US};
+use crate::config::IdleServices;
+use crate::container::{Container, Lifecycle, OpenIntent, SESSION_US, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
@@ -9,6 +10,7 @@ use crate::node::deployments::trials::Trial;
 use crate::node::leases::owner::ALL_SLOTS;
 use crate::node::membership::drain::Drain;
 use crate::node::services::healing::is_not_worth_pausing;
+use crate::node::services::revivals::Revival;
 use crate::node::{Node, Timer};
 use crate::output::{Denial, EndCause, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
 use crate::price::Sample;
@@ -146,7 +148,11 @@ impl Node {
         self.resume_commits();
         if paused && let Some(container) = self.pool.get_mut(number) {
             container.paused_mb = charge_mb;
+            if container.work.0.dormant_since <= container.idle_since {
+                container.work.0.dormant_since = self.now;
+            }
             container.pace.0.begin_anew();
+            container.rest(number, self.now, &mut self.env.effects);
             self.charge(number, charge_mb);
             self.pool[number].note_if_asleep(number, &mut self.env.effects);
             self.measure(number, Some(Sample::Held(charge_mb)));
@@ -157,8 +163,8 @@ impl Node {
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
             }
-            if self.pool[number].work.0.call.is_some() {
-                self.review_pause(number);
+            if self.pool[number].work.0.wake.is_some() {
+                self.review_pauses(vec![number]);
             }
             self.touch(&name);
         }
@@ -169,7 +175,7 @@ impl Node {
             return self.fail_container(number);
         }
         let Some(container) = self.pool.get_mut(number) else { return };
-        let asked_at = container.since;
+        let (asked_at, idle_since) = (container.since, container.idle_since);
         if self.moved(number, Lifecycle::Warm) {
             let took = self.now.since(asked_at);
             let Some(container) = self.pool.get_mut(number) else { return };
@@ -180,7 +186,7 @@ impl Node {
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
             self.measure(number, (!reads_swap).then_some(Sample::Resume(took.min(start_us))));
             self.review_limits(&name);
-            self.pool.change(number, |container| container.continue_work(self.now, &self.env.cfg));
+            self.pool.change(number, |container| container.continue_work(idle_since, self.now));
             self.pool[number].grant_busy(number, self.now, &mut self.env.effects);
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
@@ -196,6 +202,13 @@ impl Node {
         self.env.memory_moved = true;
         self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
+        if let Some(revival) = Revival::after(&container, &self.drain, self.memory()) {
+            self.env.revivals.add(revival);
+            // A node that drains may be gone before its next period.
+            if self.drain.is_active() {
+                self.review_revivals();
+            }
+        }
         if self.actions.get(&container.action).is_some_and(|action| self.costs().is_slow(action)) {
             let until = self.now + self.cfg().news_within_us();
             self.actions.change(&container.action, |action| action.gone_news_until = Some(until));
@@ -226,7 +239,10 @@ impl Node {
     /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that there is room.
     pub(in crate::node) fn resume(&mut self, number: u64) {
         let Some(charge_mb) = self.pool.get(number).map(Container::resumed_mb) else { return };
-        self.note_use(number);
+        // A wake is no use that would put its eviction off.
+        if !self.pool[number].work.0.wants_resume || self.pool[number].intent.is_some() {
+            self.note_use(number);
+        }
         let is_wake = self.pool[number].is_asleep();
         if is_wake {
             self.note(Event::ContainerWaking { container: number, action: self.pool[number].action.clone() });
@@ -377,7 +393,10 @@ impl Node {
             return self.arm_idle(number);
         }
         let container = &self.pool[number];
-        let is_for_removal = container.state() == Lifecycle::Paused || container.never_pauses;
+        let is_for_removal = container.state() == Lifecycle::Paused || container.stays_awake(self.cfg());
+        if is_for_removal && self.memory().outlasts_idleness(number) {
+            return;
+        }
         let kind = if is_for_removal { IntentKind::Remove } else { IntentKind::Pause };
         if kind == IntentKind::Pause && is_not_worth_pausing(number, self.copies()) {
             return self.give_up_container(number);
@@ -403,20 +422,28 @@ impl Node {
         {
             return None;
         }
+        let cfg = self.cfg();
         let due = match container.state() {
-            Lifecycle::Warm | Lifecycle::Paused
-                if (container.connections > 0 || container.has_local_data)
-                    && (container.never_pauses || container.is_frozen) =>
-            {
+            Lifecycle::Warm if !container.stays_awake(cfg) => {
+                container.idle_since + cfg.pause_after_us(container.slots)
+            }
+            Lifecycle::Warm | Lifecycle::Paused if container.connections > 0 || container.has_local_data => {
                 return None;
             }
-            Lifecycle::Warm if container.never_pauses => {
+            // Only a spare copy goes then.
+            Lifecycle::Warm | Lifecycle::Paused
+                if container.is_service() && cfg.idle_services < IdleServices::Remove =>
+            {
+                container.idle_since
+                    + if container.has_sessions(container.idle_since) { SESSION_US } else { cfg.idle_timeout_us }
+            }
+            Lifecycle::Warm => {
                 container.idle_since + self.memory().idle_timeout_us(container, &self.memory().keep_view(number)?)
             }
-            Lifecycle::Warm => container.idle_since + self.cfg().pause_after_us(container.slots),
             Lifecycle::Paused => {
                 let view = self.memory().keep_view(number)?;
-                container.since + self.env.keep.keep_paused(&view, self.memory().idle_timeout_us(container, &view))
+                let since = if container.is_service() { container.work.0.dormant_since } else { container.since };
+                since + self.env.keep.keep_paused(&view, self.memory().idle_timeout_us(container, &view))
             }
             _ => return None,
         };

@@ -11,8 +11,6 @@ use crate::time::{Micros, SECOND, Time};
 
 /// A popular server stays in use through a lull, or it would make way for each that has had one visit since.
 const IN_USE_PER_REQUEST_US: Micros = 10 * SECOND;
-/// What peers are told that the eviction of local data costs. It is more than any start.
-const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 
 impl Node {
     pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {
@@ -52,14 +50,8 @@ impl Node {
         {
             // No other copy has its sessions.
             let view = KeepView { last_copy: view.last_copy || container.has_sessions(self.now), ..view };
-            // A container that has been called often would be started again and again.
-            let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
-            let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
             let visited_until = container.sessions.0.visited_at.map_or(container.idle_since, |at| at + VISIT_US);
-            let (earned_until, counted) = container.worth.earned.0;
-            let earned_us = (container.runs_ended - counted).saturating_mul(IN_USE_PER_REQUEST_US);
-            let earned_until =
-                (earned_until.max(container.idle_since) + earned_us).min(container.idle_since + VISIT_US);
+            let earned_until = container.earned_until();
             let mut in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
             if container.is_service() && view.last_copy {
                 in_use_until = in_use_until.max(earned_until);
@@ -68,24 +60,39 @@ impl Node {
             if container.connections > 0 || container.has_local_data {
                 in_use_until = Time::FAR;
             }
-            let loss_us = if container.has_local_data { DATA_LOSS_US } else { view.start_us * u64::from(starts) };
-            self.pool.change(number, |it| it.worth.earned.0 = (earned_until, it.runs_ended));
+            let loss_us = self.memory().loss_us(container, if view.last_copy { view.start_us } else { 0 });
+            self.pool.change(number, Container::count_requests);
             self.pool.rank(number, self.env.keep.value(&view), loss_us, in_use_until);
         }
         self.recount(&name);
     }
 
-    /// A copy of the action came or went, here or at a peer. Own paused containers may be spare now, or the last.
+    /// A copy of the action came or went, here or at a peer. Own containers may be spare now, or the last.
     pub(in crate::node) fn copies_changed(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let is_expected = action.forecast.next().is_some();
-        let paused = action.current(&self.pool).filter(|(_, c)| c.state() == Lifecycle::Paused || c.never_pauses);
-        for number in paused.map(|(number, _)| number).collect::<Vec<_>>() {
+        let may_go = |c: &Container| c.state() == Lifecycle::Paused || c.stays_awake(self.cfg());
+        for number in
+            action.current(&self.pool).filter(|(_, c)| may_go(c)).map(|(number, _)| number).collect::<Vec<_>>()
+        {
             self.reassess(number);
             self.arm_idle(number);
         }
         if is_expected {
             self.timers.arm(self.now + 1, Timer::Forecast(name.clone()));
         }
+    }
+}
+
+impl Container {
+    /// Counts its requests since the last time, so that they don't count for a later lull.
+    pub(in crate::node) fn count_requests(&mut self) {
+        self.worth.earned.0 = (self.earned_until(), self.runs_ended);
+    }
+
+    fn earned_until(&self) -> Time {
+        let (earned_until, counted) = self.worth.earned.0;
+        let earned_us = (self.runs_ended - counted).saturating_mul(IN_USE_PER_REQUEST_US);
+        (earned_until.max(self.idle_since) + earned_us).min(self.idle_since + VISIT_US)
     }
 }

@@ -68,7 +68,7 @@ impl Pager {
             return None;
         }
         let compresses = self.keeps_starts_compressed(memory);
-        let resting = |start| memory.pool.iter().filter(move |(_, c)| c.pages.0.of_start == start && rests(c));
+        let resting = |start| memory.pool.iter().filter(move |(_, c)| c.pages.0.of_start == start && rests(c, memory));
         if let Some((number, _)) = resting(StartPages::InMemory).find(|(_, c)| c.resident_mb() >= LEAST_SLEEPER_MB) {
             return Some((number, if compresses { PageOut::StartToZswap } else { PageOut::StartToDisk }));
         }
@@ -110,9 +110,12 @@ impl Node {
     }
 }
 
-/// Whether it is paused, or between runs that have shown what it needs. A service's first request may still be part of its start.
-fn rests(container: &Container) -> bool {
-    let has_run = container.runs_ended > u64::from(container.is_service()) || container.connections > 0;
+/// Whether it is paused, or between runs that have shown what it needs. A service's first request may still be part of its start,
+/// but that is not waited for beyond its grace.
+fn rests(container: &Container, memory: Memory<'_>) -> bool {
+    let has_run = container.runs_ended > u64::from(container.is_service())
+        || container.connections > 0
+        || !container.is_lively(memory.now, memory.cfg);
     match container.state() {
         Lifecycle::Warm => has_run && container.busy_since().is_none(),
         state => state == Lifecycle::Paused,
@@ -133,7 +136,7 @@ fn to_compress(memory: Memory<'_>) -> Option<u64> {
     }
     // A program may touch its pages again without a run, so it gives its size at most.
     let is_due = |c: &Container| {
-        rests(c)
+        rests(c, memory)
             && memory.now.since(c.idle_since) >= IDLE_US
             && !c.pages.0.is_protected
             && compressed_mb(c) < c.charge_mb

@@ -128,7 +128,10 @@ impl Pass {
         let charged_mb = need.free_mb(self.ahead);
         self.plan.pause_for_mb = charged_mb;
         self.plan.spare_mb = need.spare_mb(self.ahead);
-        if outlook.is_coming() {
+        // A pause may free less than was expected, and timers evict nobody.
+        let is_for_timers = need.paused.is_some_and(|number| memory.pool[number].wakes_gently())
+            && memory.actions.calls_waiting(&claim.action) == 0;
+        if outlook.is_coming() && !is_for_timers {
             self.plan.remove_for_mb = need.free_mb(self.ahead_now());
             if memory.is_for_further_copy(claim, need) {
                 self.plan.for_copies_mb += need.free_mb(Ahead::default());

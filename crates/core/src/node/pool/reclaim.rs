@@ -49,7 +49,7 @@ impl Node {
         }
         for &cause in causes {
             self.pause_all(self.memory().pauses_to_spare(plan.spare_mb, cause), cause);
-            self.pause_all(self.memory().pauses_to_free(plan.pause_for_mb, 0, cause), cause);
+            self.pause_all(self.memory().pauses_to_free(plan.pause_for_mb, cause), cause);
         }
         let mut spared = BTreeSet::from_iter(plan.pinned.iter().copied());
         for &cause in causes {
@@ -73,14 +73,14 @@ impl Node {
         }
         if let excess_mb @ 1.. = self.memory().excess_mb() {
             self.remove_paused(excess_mb, &BTreeSet::new(), Cause::Demand);
-            self.pause_all(self.memory().pauses_to_free(excess_mb, 0, Cause::Demand), Cause::Demand);
+            self.pause_all(self.memory().pauses_to_free(excess_mb, Cause::Demand), Cause::Demand);
         }
     }
 
     /// Keeps the watermark free by pauses, and a little slack by removals.
     pub(in crate::node) fn make_room_ahead(&mut self) {
         let Some((watermark_mb, rest_us)) = self.watermark() else { return };
-        let pauses = self.memory().pauses_to_free(watermark_mb, rest_us, Cause::Memory);
+        let pauses = self.memory().pauses_ahead(watermark_mb, rest_us);
         let next_idle_since = pauses.next_idle_since;
         self.pause_all(pauses, Cause::Memory);
         if let Some(idle_since) = next_idle_since {

@@ -199,7 +199,7 @@ fn only_a_service_with_a_path_is_checked_while_all_is_well_and_only_in_use() {
 
 #[test]
 fn checks_keep_no_container_awake() {
-    let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+    let (mut rig, spec, container) = Rig::with_idle_services(IdleServices::Pause).with_warm(service(80));
     rig.fail_requests(&spec, container, RunFailure::Error);
     rig.periods(31, container, Readiness::Refused);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
@@ -229,7 +229,7 @@ fn a_node_that_cannot_start_a_service_refuses_its_requests_when_the_peers_start_
 #[test]
 fn a_hung_container_retires_instead_of_a_pause_that_comes_before_its_timeout() {
     let patient = Arc::new(ActionSpec { timeout_us: 600 * SECOND, ..(*service(80)).clone() });
-    let (mut rig, spec, container) = Rig::new().with_warm(patient);
+    let (mut rig, spec, container) = Rig::with_idle_services(IdleServices::Remove).with_warm(patient);
     rig.fail_requests(&spec, container, RunFailure::Abandoned);
     let successor = started(&rig.periods(1, container, Readiness::Silent)).unwrap();
     rig.comes_up(successor);
@@ -300,7 +300,9 @@ fn a_peers_failed_start_is_an_outage_until_some_node_has_a_container() {
 #[test]
 fn a_removal_tells_idleness_from_an_operator_and_an_eviction() {
     let cause = |end: fn(&mut Rig, u64) -> Vec<Output>| {
-        let (mut rig, _, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_warm(checked());
+        let (mut rig, _, container) =
+            Rig::with(Config { memory_mb: 256, idle_services: IdleServices::Remove, ..Config::default() })
+                .with_warm(checked());
         let mut out = end(&mut rig, container);
         out.extend(rig.pass(3_600 * SECOND));
         pick!(out, Output::RemoveContainer { removal, .. } => removal.cause).next()

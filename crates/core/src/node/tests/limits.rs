@@ -170,7 +170,8 @@ fn requests_of_long_ago_keep_no_server_in_use() {
     let mut in_use_after = |visits| {
         (0..visits).for_each(|_| drop(visit_each(&mut pool, &all)));
         pool.pass(90 * SECOND);
-        let is_in_use = pool.rig.node.pool[1].is_in_use(pool.rig.now);
+        pool.step(Input::PeriodBegan);
+        let is_in_use = pool.rig.node.pool[1].worth.earned.0.0 > pool.rig.now;
         pool.pass(300 * SECOND);
         is_in_use
     };

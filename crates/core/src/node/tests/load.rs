@@ -300,7 +300,7 @@ fn a_capacity_that_a_peers_quote_has_left_out_is_published_again() {
 #[test]
 fn no_container_is_resumed_beyond_the_cap() {
     for (cap, is_resumed) in [(1, false), (2, true)] {
-        let (mut rig, spec, container) = Rig::new().with_warm(service(1));
+        let (mut rig, spec, container) = Rig::with_idle_services(IdleServices::Remove).with_warm(service(1));
         rig.pause_idle(container, 16);
         rig.peer("n2");
         rig.advert("n2", &spec, Advert { warm: 1, cap, ..Advert::EMPTY });

@@ -57,7 +57,7 @@ fn the_advert_tells_of_local_data() {
 
 #[test]
 fn idleness_pauses_a_container_with_data_and_removes_it_only_once_that_is_gone() {
-    let (mut rig, _, container) = Rig::new().with_data(service(1));
+    let (mut rig, _, container) = Rig::with_idle_services(IdleServices::Remove).with_data(service(1));
     rig.pause_idle(container, 20);
     assert!(!removes(&rig.pass(DAY_US), container));
     rig.step(Input::FilesSearched { container, has_local_data: false });
@@ -67,13 +67,14 @@ fn idleness_pauses_a_container_with_data_and_removes_it_only_once_that_is_gone()
 #[test]
 fn idleness_removes_no_container_with_data_that_never_pauses() {
     let constraints = Constraints { never_pauses: true, ..service(1).constraints.clone() };
-    let (mut rig, _, container) = Rig::new().with_data(Arc::new(ActionSpec { constraints, ..(*service(1)).clone() }));
+    let (mut rig, _, container) = Rig::with_idle_services(IdleServices::Remove)
+        .with_data(Arc::new(ActionSpec { constraints, ..(*service(1)).clone() }));
     assert!(!removes(&rig.pass(DAY_US), container));
 }
 
 #[test]
 fn a_container_with_data_is_the_last_to_be_evicted_even_if_the_others_are_slow_to_end() {
-    let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
+    let mut rig = Rig::with(Config { memory_mb: 512, idle_services: IdleServices::Remove, ..Config::default() });
     let [with_data, without] = ["a", "b"].map(|name| {
         let container = rig.warm(&service_named(name));
         rig.pause_idle(container, 256);

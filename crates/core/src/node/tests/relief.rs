@@ -61,7 +61,7 @@ fn peers_hear_how_hard_a_node_pages_and_one_wake_is_no_pressure() {
         pages(&mut pool, faults, seconds);
         pool.rig.node.memory().room().paging
     });
-    assert_eq!(levels, [0, 2, 0].map(|level| Paging { level, excess: 3 }));
+    assert_eq!(levels, [0, 2, 0].map(|level| Paging { level, excess: 6 }));
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn an_app_that_starts_quickly_moves_too() {
 
 #[test]
 fn a_full_peer_is_offered_an_app_only_if_it_has_swap_pages_less_and_stays_less_overfilled() {
-    let peers = [paging(0, 1), Room { swaps: false, ..paging(0, 0) }, paging(3, 0), paging(0, 2)];
+    let peers = [paging(0, 1), Room { swaps: false, ..paging(0, 0) }, paging(3, 0), paging(0, 5)];
     let gets_offer = peers.map(|room| {
         let (mut pool, _) = crowded(None);
         joins(&mut pool, "n2", room);

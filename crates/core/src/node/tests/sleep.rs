@@ -82,6 +82,7 @@ fn a_sleeping_service_that_exits_counts_for_quotas_with_what_it_had_in_memory() 
     let constraints = crate::placement::Constraints { workload: WorkloadKind::OnDemand, ..Default::default() };
     let service = Arc::new(ActionSpec { constraints, ..(*spec(1)).clone() });
     pool.run(&service);
+    pool.step(Input::IntentRequested { container: 1, kind: IntentKind::Pause, force: true });
     pool.pass(HOUR);
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 190 });
     pool.rig.step(Input::IntentRequested { container: 1, kind: IntentKind::Remove, force: true });

@@ -154,7 +154,7 @@ fn a_draining_node_forwards_new_requests_and_waits_for_them_only_if_its_process_
 
 #[test]
 fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_it() {
-    let mut rig = Rig::with(Config { memory_mb: 400, ..Config::default() });
+    let mut rig = Rig::with(Config { memory_mb: 400, idle_services: IdleServices::Remove, ..Config::default() });
     let both = ["a", "b"].map(|name| {
         let container = rig.warm(&Arc::new(ActionSpec { action: ActionId::new("ns", name), ..(*service(1)).clone() }));
         rig.pause_idle(container, 20);
@@ -225,7 +225,9 @@ fn a_service_that_never_pauses_is_removed_for_idleness_or_for_memory() {
     for needs_memory in [false, true] {
         let mut spec = (*service(2)).clone();
         spec.constraints.never_pauses = true;
-        let (mut rig, _, container) = with_room_for_one().with_warm(spec.into());
+        let (mut rig, _, container) =
+            Rig::with(Config { memory_mb: 256, idle_services: IdleServices::Remove, ..Config::default() })
+                .with_warm(spec.into());
         rig.pass(2 * MINUTE);
         assert_eq!(rig.state(container), Some(Lifecycle::Warm));
         if needs_memory {

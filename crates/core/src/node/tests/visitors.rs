@@ -49,7 +49,7 @@ fn a_visitor_waits_for_its_busy_container_beside_an_idle_one() {
 #[test]
 fn a_visitor_at_any_node_wakes_its_own_container() {
     for is_at_peer in [false, true] {
-        let (mut rig, spec, [first, second]) = Rig::new().with_pair();
+        let (mut rig, spec, [first, second]) = Rig::with_idle_services(IdleServices::Remove).with_pair();
         rig.pause_idle(first, 20);
         rig.pause_idle(second, 20);
         let ask = Ask { container: Some(second), wait_us: SECOND, ..ASK };
@@ -130,7 +130,8 @@ fn a_waiting_visitor_is_refused_when_its_service_is_deleted() {
 
 #[test]
 fn a_container_with_sessions_outlasts_the_copy_that_has_none() {
-    let (mut rig, _, [first, second]) = Rig::with(Config { memory_mb: 512, ..Config::default() }).with_pair();
+    let (mut rig, _, [first, second]) =
+        Rig::with(Config { memory_mb: 512, idle_services: IdleServices::Remove, ..Config::default() }).with_pair();
     rig.step(Input::SessionBegan { container: second });
     rig.pause_idle(first, 256);
     rig.pause_idle(second, 256);

@@ -23,8 +23,12 @@ fn update() -> Input {
 }
 
 impl Rig {
+    fn pausing(memory_mb: u64) -> Self {
+        Self::with(Config { memory_mb, idle_services: IdleServices::Pause, ..Config::default() })
+    }
+
     fn busy(memory_mb: u64) -> (Self, u64) {
-        let (mut rig, _, container) = Rig::with(Config { memory_mb, ..Config::default() }).with_warm(service(80));
+        let (mut rig, _, container) = Rig::pausing(memory_mb).with_warm(service(80));
         assert_eq!(grants(&rig.step(Input::BusyBegan { container })), [None]);
         (rig, container)
     }
@@ -77,7 +81,7 @@ fn work_counts_for_an_hour_after_the_last_request() {
 
 #[test]
 fn a_connection_cancels_an_open_round() {
-    let (mut rig, _, container) = Rig::new().with_warm(service(80));
+    let (mut rig, _, container) = Rig::pausing(4096).with_warm(service(80));
     rig.pass(60 * SECOND + MS);
     assert!(rig.node.pool[container].intent.is_some());
     rig.step(Input::BusyBegan { container });
@@ -87,7 +91,7 @@ fn a_connection_cancels_an_open_round() {
 
 #[test]
 fn a_connection_that_comes_after_the_commit_is_granted_after_a_resume() {
-    let (mut rig, _, container) = Rig::new().with_warm(service(80));
+    let (mut rig, _, container) = Rig::pausing(4096).with_warm(service(80));
     rig.pass(62 * SECOND);
     assert_eq!(grants(&rig.step(Input::BusyBegan { container })), []);
     rig.step(Input::PauseEnded { container, charge_mb: Some(10) });
@@ -98,7 +102,7 @@ fn a_connection_that_comes_after_the_commit_is_granted_after_a_resume() {
 #[test]
 fn only_more_than_a_hundredth_of_a_processor_is_work() {
     for (percent, state) in [(1, Lifecycle::Pausing), (2, Lifecycle::Warm)] {
-        let (mut rig, _, container) = Rig::new().with_warm(service(80));
+        let (mut rig, _, container) = Rig::pausing(4096).with_warm(service(80));
         rig.computes(container, percent, 300);
         assert_eq!(rig.state(container), Some(state));
         rig.computes(container, 0, 65);
@@ -125,7 +129,7 @@ fn an_overruled_busy_program_takes_its_memory_back() {
 
 #[test]
 fn an_overruled_working_program_resumes_once_the_memory_is_free() {
-    let (mut rig, _, container) = Rig::with(Config { memory_mb: 400, ..Config::default() }).with_warm(service(80));
+    let (mut rig, _, container) = Rig::pausing(400).with_warm(service(80));
     rig.computes(container, 50, 100);
     let other = rig.displace(container);
     rig.computes(container, 0, 65);
@@ -137,7 +141,7 @@ fn an_overruled_working_program_resumes_once_the_memory_is_free() {
 
 #[test]
 fn a_silent_program_gets_the_rest_of_its_grace_once_memory_is_plentiful() {
-    let (mut rig, _, container) = Rig::with(Config { memory_mb: 600, ..Config::default() }).with_warm(service(80));
+    let (mut rig, _, container) = Rig::pausing(600).with_warm(service(80));
     rig.pass(20 * SECOND);
     let (mut rig, _, second) = rig.with_warm(neighbour("second"));
     let third = rig.displace(container);
@@ -149,7 +153,7 @@ fn a_silent_program_gets_the_rest_of_its_grace_once_memory_is_plentiful() {
     }
     rig.computes(container, 0, 1);
     rig.step(Input::ResumeEnded { container, ok: true });
-    rig.pass(38 * SECOND);
+    rig.pass(27 * SECOND);
     assert_eq!(rig.state(container), Some(Lifecycle::Warm));
     rig.pass(5 * SECOND);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));

@@ -5,6 +5,7 @@ use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, 
 use crate::node::action::Actions;
 use crate::node::membership::drain::Drain;
 use crate::node::membership::successions::Successions;
+use crate::node::services::revivals::Revivals;
 use crate::node::views::Memory;
 use crate::output::IntentNotice;
 use crate::parts::heard_intents::HeardIntents;
@@ -49,6 +50,7 @@ pub struct Inventory<'n> {
     pub(in crate::node) heard: &'n HeardIntents,
     pub(in crate::node) drain: &'n Drain,
     pub(in crate::node) successions: &'n Successions,
+    pub(in crate::node) revivals: &'n Revivals,
     pub(in crate::node) memory: Memory<'n>,
 }
 
@@ -141,6 +143,11 @@ impl<'n> Inventory<'n> {
     pub fn handed_over(&self) -> Vec<u64> {
         let kept = self.pool.iter().filter(|(_, container)| self.drain.is_handed_over(container));
         kept.map(|(number, _)| number).collect()
+    }
+
+    /// The services for [`Input::ServiceRecalled`](crate::Input::ServiceRecalled) in the next life of this node.
+    pub fn services_to_recall(&self) -> Vec<ActionId> {
+        self.revivals.to_recall(self.memory)
     }
 
     /// Whether slow work holds a restart up, so that services still take new requests.

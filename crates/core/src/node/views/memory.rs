@@ -184,8 +184,8 @@ impl<'n> Memory<'n> {
             _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
             _ if container.streams() > 0 || container.is_stalled() || container.workload.stays_on() => Usage::Busy,
-            // A server that was resumed for a client gets the time to answer.
-            _ if container.work.0.is_serving && self.now < container.turn_ends => Usage::Busy,
+            // A container that was woken without a request gets its turn too.
+            _ if self.now < container.turn_ends.min(container.work.0.held_until) => Usage::Busy,
             (Lifecycle::Warm, _)
                 if container.busy_since().is_none() && self.actions.calls_waiting(&container.action) == 0 =>
             {

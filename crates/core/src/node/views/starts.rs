@@ -132,7 +132,8 @@ impl Starts<'_> {
         let serves = |c: &Container| c.takes_work() || (self.costs.is_under_way(c) && c.state() != Lifecycle::Pausing);
         let here = action.claims.count() > 0 || action.current(self.pool).any(|(_, container)| serves(container));
         (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.copies.runs_at_peers(action))
-            || self.memory.awaited_paused(action) > action.claims.count() as usize
+            || (self.memory.awaited_paused(action) > action.claims.count() as usize
+                && !action.current(self.pool).all(|(_, container)| container.wakes_gently()))
     }
 
     /// Whether a container of the action is there, full ones included, or on its way.

@@ -134,7 +134,7 @@ pub(crate) struct ServiceArgs {
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) h2c: Option<bool>,
-    /// Never freeze it between requests. An idle container is still removed, unless --min-warm keeps it
+    /// Never freeze it. If its node needs the room, it is removed instead
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) no_pause: Option<bool>,

@@ -46,6 +46,11 @@ impl VolumeHooks for Hooks {
     }
 
     fn note_pause(&self, container: u64) {
+        let mounts = &self.mounter.mounts;
+        mounts.id_of(container).inspect(|id| mounts.with(id, |it| it.rest.0 += 1));
+    }
+
+    fn note_rest(&self, container: u64) {
         self.mounter.note_volume_rests(container);
     }
 

@@ -38,7 +38,7 @@ pub(crate) fn a_member_speaks_only_for_itself() -> Verdict {
             let status = run_as_frame(mesh, 1, 0, named);
             demand(status == if is_forged { 403 } else { 200 }, &format!("a frame as {}: {status}", name_of(named)))?;
         }
-        demand(refusals(mesh, 0, "wrong_sender") == 16, "not all refusals were counted")
+        demand(refusals(mesh, 0, "wrong_sender") == 17, "not all refusals were counted")
     })
 }
 
@@ -216,7 +216,7 @@ fn run_as_frame(mesh: &mut World, from: usize, to: usize, named: usize) -> u16 {
 }
 
 /// Each message that names its sender, in that node's name.
-fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 15] {
+fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 16] {
     let name = || node.id().to_string();
     let folder = FolderId::of(&node.members().members.iter().find(|member| member.is_self).unwrap().instance).0;
     let request = || Some(v1::RequestId { holder: name(), epoch: 1, number: 1 });
@@ -229,6 +229,7 @@ fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 15] {
         ("Run", v1::RunRequest { request: request(), mandate: "00".to_owned(), ..Default::default() }.encode_to_vec()),
         ("Release", v1::ReleaseRequest { holder: name(), ..Default::default() }.encode_to_vec()),
         ("Recall", v1::RecallRequest { owner: name(), ..Default::default() }.encode_to_vec()),
+        ("Paused", v1::PausedRequest { server: container.clone(), clients: Vec::new() }.encode_to_vec()),
         ("Intent", v1::IntentRequest { container, ..Default::default() }.encode_to_vec()),
         ("StartAhead", v1::StartAheadRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Veto", v1::VetoRequest { from: name(), ..Default::default() }.encode_to_vec()),

@@ -64,6 +64,7 @@ impl Memory<'_> {
             Usage::Busy if container.is_starting() => container.memory_mb,
             Usage::Busy => held_mb,
             Usage::Paused if container.is_frozen && !container.is_in_use(self.now) => 0,
+            Usage::Idle if self.now.since(container.active_at()) >= VISIT_US => 0,
             Usage::Idle | Usage::Paused | Usage::Leaving(_) => held_mb / TOUCHED_DIVISOR,
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::node::views::{Memory, Usage};
 use crate::output::IntentKind;
+use crate::parts::claims::{Claim, Outlook};
 use crate::policy::VetoReason;
 use crate::time::{Micros, Time};
 
@@ -35,10 +36,28 @@ pub(in crate::node) struct Pauses {
 }
 
 impl Memory<'_> {
-    /// The containers that have been idle for `idle_us`, with whose pauses `wanted_mb` are free or being freed.
-    pub(in crate::node) fn pauses_to_free(&self, wanted_mb: u64, idle_us: Micros, cause: Cause) -> Pauses {
+    /// The idle containers with whose pauses `wanted_mb` are free or being freed.
+    pub(in crate::node) fn pauses_to_free(&self, wanted_mb: u64, cause: Cause) -> Pauses {
         let short_mb = wanted_mb.saturating_sub(self.survey().coming_mb);
-        self.pauses(short_mb, |container| Some(container.frees_mb(IntentKind::Pause)), idle_us, cause)
+        self.pauses(short_mb, |container| Some(container.frees_mb(IntentKind::Pause)), 0, cause)
+    }
+
+    /// The same ahead of need, among those that have been idle for `idle_us` and that idleness would pause anyway.
+    pub(in crate::node) fn pauses_ahead(&self, wanted_mb: u64, idle_us: Micros) -> Pauses {
+        let frees_mb = |c: &Container| (!c.stays_awake(self.cfg)).then(|| c.frees_mb(IntentKind::Pause));
+        self.pauses(wanted_mb.saturating_sub(self.survey().coming_mb), frees_mb, idle_us, Cause::Memory)
+    }
+
+    /// What is free, or can be freed by pauses to which nobody objects.
+    pub(in crate::node) fn unopposed_mb(&self) -> u64 {
+        let idle = self.pool.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, Cause::Memory));
+        self.survey().coming_mb + idle.map(|(_, c)| c.frees_mb(IntentKind::Pause)).sum::<u64>()
+    }
+
+    /// Whether room is being made for a request, or for a container that is stalled.
+    pub(in crate::node) fn has_waiting_request(&self) -> bool {
+        let is_for_request = |claim: &Claim| claim.grows.is_some() || self.actions.calls_waiting(&claim.action) > 0;
+        self.claims.queued().iter().any(|claim| claim.outlook != Outlook::Unknown && is_for_request(claim))
     }
 
     /// The idle functions with whose pauses `wanted_mb` are spare, or will be.
@@ -112,7 +131,7 @@ impl Memory<'_> {
     fn pauses(
         &self,
         mut short_mb: u64,
-        frees_mb: fn(&Container) -> Option<u64>,
+        frees_mb: impl Fn(&Container) -> Option<u64>,
         idle_us: Micros,
         cause: Cause,
     ) -> Pauses {

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::{Memory, Need, Survey, Usage};
+use crate::config::IdleServices;
 use crate::container::{Cause, Container, SESSION_US};
 use crate::ids::ActionHash;
 use crate::mutations::{Mutation, on};
 use crate::output::Room;
 use crate::policy::{KeepView, STARTS_HELD};
 use crate::quota::Limit;
-use crate::time::Micros;
+use crate::time::{Micros, SECOND};
+
+/// What peers are told that the eviction of local data costs. It is more than any start.
+const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 
 /// The memory of one namespace's paused containers.
 struct PausedMemory<'n> {
@@ -109,20 +113,36 @@ impl<'n> Memory<'n> {
         let mut costly_mb = [0; Room::LOSSES_US.len()];
         let mut free_mb = survey.ready_mb;
         let mut loss_us = 0;
-        let paused = |has_data| self.pool.paused().filter(move |(_, container)| container.has_local_data == has_data);
-        for (_, container) in paused(false).chain(paused(true)) {
+        // An idle service would be paused first, which `ready_mb` counts.
+        let awake = self.pool.active().filter(|(_, c)| c.stays_awake(self.cfg) && self.usage(c) == Usage::Idle);
+        let awake = awake.map(|(_, c)| (c, c.paused_mb.min(c.charge_mb)));
+        let all = self.pool.paused().map(|(_, c)| (c, c.charge_mb)).chain(awake);
+        let (with_data, others): (Vec<_>, Vec<_>) =
+            if free_mb < most_mb { all.partition(|(c, _)| c.has_local_data) } else { Default::default() };
+        for (container, held_mb) in others.into_iter().chain(with_data) {
             if free_mb >= most_mb {
                 break;
             }
-            loss_us += container.worth.loss_us.0;
+            loss_us += if container.is_frozen {
+                container.worth.loss_us.0
+            } else {
+                let start_us = self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action));
+                self.loss_us(container, start_us)
+            };
             for (mb, _) in
                 costly_mb.iter_mut().zip(Room::LOSSES_US).filter(|(mb, most_us)| **mb == 0 && loss_us > *most_us)
             {
                 *mb = survey.unused_mb.saturating_sub(free_mb);
             }
-            free_mb += container.charge_mb;
+            free_mb += held_mb;
         }
         costly_mb
+    }
+
+    /// What the eviction of a last copy costs. One that has been called often would be started again and again.
+    pub(in crate::node) fn loss_us(&self, container: &Container, start_us: Micros) -> Micros {
+        let starts = if start_us >= self.cfg.slow_start_us { 1 + container.runs_started.max(1).ilog2() } else { 0 };
+        if container.has_local_data { DATA_LOSS_US } else { start_us * u64::from(starts) }
     }
 
     /// Max-min shares by weight: what one namespace leaves of its share goes to the others.
@@ -195,6 +215,11 @@ impl<'n> Memory<'n> {
         earned_us.min(self.cfg.longest_idle_us).max(self.cfg.idle_timeout_us)
     }
 
+    /// Whether it is the last container of a service, and no timeout is set for that.
+    pub(in crate::node) fn outlasts_idleness(&self, number: u64) -> bool {
+        self.pool[number].is_service() && self.cfg.idle_services < IdleServices::Remove && self.is_last_copy(number)
+    }
+
     /// Whether `min_warm` or an expected call keeps the container. It then never idles out, and is
     /// the last to be removed for memory.
     pub(in crate::node) fn is_kept_warm(&self, number: u64) -> bool {
@@ -214,7 +239,7 @@ impl<'n> Memory<'n> {
     /// moves no eviction to another container, whose successor would come later.
     pub(in crate::node) fn may_take(&self, container: &Container, cause: Cause) -> bool {
         let is_vetoed = container.intent.as_ref().is_some_and(|i| !i.vetoes.is_empty() && i.cause != Cause::Offer);
-        cause == Cause::Demand
-            || (!is_vetoed && container.veto(self.now, self.cfg).is_none() && self.now >= container.rounds.hold_until)
+        let held_until = container.rounds.hold_until.max(container.work.0.held_until);
+        cause == Cause::Demand || (!is_vetoed && container.veto(self.now, self.cfg).is_none() && self.now >= held_until)
     }
 }
