@@ -7,9 +7,11 @@
 //! ```
 //!
 //! A program takes a MB in less than a millisecond. So each container has a thread, which sleeps until the kernel
-//! rings its [`Bell`], and which no other container and no busy runtime can hold up.
+//! rings its [`Bell`], and which no other container and no busy runtime can hold up. It also looks each second, unless the
+//! container is steady: then the [`Lookout`] does that.
 
 mod bell;
+mod lookout;
 mod thresholds;
 
 use std::path::{Path, PathBuf};
@@ -27,8 +29,14 @@ use crate::cgroup::{MemoryController, write};
 use crate::shared_limit::check_swappiness;
 use crate::{ContainerSpec, EngineEvent, HostSwap, MemoryUse};
 use bell::{Bell, Lines};
+pub(crate) use lookout::Lookout;
+use thresholds::JITTER_BYTES;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// A calm container is steady once it has stayed the same for so long.
+const STEADY_AFTER: Duration = Duration::from_secs(3);
+/// For what no counter shows, such as its helpers.
+const STEADY_LOOK_EVERY: Duration = Duration::from_secs(300);
 /// After a failed look, or a report that found the channel full.
 const RETRY: Duration = Duration::from_millis(20);
 const SET_DEADLINE: Duration = Duration::from_secs(10);
@@ -41,6 +49,13 @@ const STACK_BYTES: usize = 256 << 10;
 /// One container's allowance. Until [`Allowance::enforce`] has succeeded, only the container's limit applies.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance(OnceLock<Arc<Guard>>);
+
+/// What the allowances of one engine share.
+#[derive(Debug, Clone)]
+pub(crate) struct Watchers {
+    pub(crate) events: Sender<EngineEvent>,
+    pub(crate) lookout: Lookout,
+}
 
 /// The parts of a container's cgroup that enforce an allowance.
 #[derive(Debug)]
@@ -57,7 +72,7 @@ impl Allowance {
         &self,
         spec: &ContainerSpec,
         is_paused: bool,
-        events: Sender<EngineEvent>,
+        watchers: Watchers,
         brake: impl FnOnce() -> io::Result<Brake>,
     ) -> io::Result<()> {
         let Some(allowance_mb) = spec.allowance_mb.filter(|_| self.0.get().is_none()) else { return Ok(()) };
@@ -69,7 +84,7 @@ impl Allowance {
             used: spec.memory_use.clone(),
             brake,
             rope: bell.rope(),
-            events,
+            watchers,
             state: Mutex::new(State {
                 allowance_mb,
                 is_paused,
@@ -120,7 +135,9 @@ impl Allowance {
     /// Leaves the freezer to the engine's pause, until [`Allowance::resume`].
     pub(crate) fn pause(&self) {
         if let Some(guard) = self.0.get() {
-            guard.state.lock().is_paused = true;
+            let mut state = guard.state.lock();
+            state.is_paused = true;
+            guard.end_steadiness(&mut state);
             guard.used.note_stall(false);
         }
     }
@@ -199,7 +216,7 @@ struct Guard {
     used: Arc<MemoryUse>,
     brake: Brake,
     rope: Arc<EventFd>,
-    events: Sender<EngineEvent>,
+    watchers: Watchers,
     /// Locked while the cgroup is written to.
     state: Mutex<State>,
 }
@@ -219,6 +236,8 @@ struct State {
     reported_at: Option<Instant>,
     /// Since the last change of the allowance, or resume.
     reported_level: Level,
+    /// The first of the latest readings that are calm and alike.
+    calm_since: Option<(Reading, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,6 +248,7 @@ enum Level {
     Stalled,
 }
 
+#[derive(Debug, Clone, Copy)]
 struct Reading {
     held_mb: u64,
     /// What the kernel counts for the cgroup, with cached files.
@@ -247,13 +267,13 @@ impl Guard {
                 done.send(state.allowance_mb).ok();
             }
             if state.has_ended {
-                return;
+                return self.end_steadiness(&mut state);
             }
             let rest = match (!state.is_paused).then(|| self.look(&mut state, &mut bell)).transpose() {
                 Ok(rest) => rest,
                 Err(_) if !self.brake.memory.folder.exists() => {
                     state.has_ended = true;
-                    return;
+                    return self.end_steadiness(&mut state);
                 }
                 Err(error) => {
                     tracing::debug!(container = %self.id, %error, "cannot check a container's allowance");
@@ -284,13 +304,48 @@ impl Guard {
         let reading = self.measure()?;
         state.held_mb = self.counted_mb(reading.held_mb, state.allowance_mb);
         // Before a thaw, or the container would run into the old `memory.high`.
+        let lines = self.lines(state, &reading);
         let next_look = match self.level(state) {
             Level::Stalled => Ok(None),
-            Level::Calm | Level::Near => bell.set(self.lines(state, &reading), state.is_starting),
+            Level::Calm | Level::Near => bell.set(lines, state.is_starting),
         };
         self.apply(state)?;
         let next_report = self.report(state);
-        Ok(next_look?.map_or(next_report, |next_look| next_look.min(next_report)))
+        let next_look = next_look?;
+        // Memory may take the place of cached files. The lookout would miss that, so the bell must ring or all of them must fit.
+        let is_guarded = (lines.is_some() && !bell.is_silent())
+            || state.held_mb + reading.cache_bytes.div_ceil(1 << 20) <= calm_mb(state.allowance_mb);
+        let is_settled = self.level(state) == Level::Calm && state.held_mb == state.reported_mb && !state.is_starting;
+        if !is_guarded || !is_settled {
+            self.end_steadiness(state);
+        } else if self.note_calm(state, reading) && next_look.is_none() {
+            return Ok(STEADY_LOOK_EVERY);
+        }
+        Ok(next_look.map_or(next_report, |next_look| next_look.min(next_report)))
+    }
+
+    /// Returns whether the lookout had the container before this reading, so that no change lies between the two.
+    fn note_calm(&self, state: &mut State, reading: Reading) -> bool {
+        let is_alike = |first: &Reading| {
+            first.total_bytes.abs_diff(reading.total_bytes) <= JITTER_BYTES
+                && first.held_mb.abs_diff(reading.held_mb) <= 1
+        };
+        match state.calm_since.filter(|(first, _)| is_alike(first)) {
+            Some(_) if self.used.steady_since().is_some() => return true,
+            Some((_, since)) if since.elapsed() < STEADY_AFTER => {}
+            // If this fails, the thread keeps looking.
+            Some(_) => drop(self.watchers.lookout.add(self)),
+            None => {
+                self.end_steadiness(state);
+                state.calm_since = Some((reading, Instant::now()));
+            }
+        }
+        false
+    }
+
+    fn end_steadiness(&self, state: &mut State) {
+        state.calm_since = None;
+        self.used.set_steady_since(None);
     }
 
     /// The thread then looks at once, and reports a container that is near its allowance again.
@@ -359,7 +414,7 @@ impl Guard {
             return due_in;
         }
         // An exit that waits for room in the channel gets it first.
-        if self.events.try_send(EngineEvent::Held { id: self.id.clone(), held_mb: state.held_mb }).is_err() {
+        if self.watchers.events.try_send(EngineEvent::Held { id: self.id.clone(), held_mb: state.held_mb }).is_err() {
             return RETRY;
         }
         state.reported_mb = state.held_mb;

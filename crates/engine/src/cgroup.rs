@@ -3,7 +3,7 @@
 //! The kernel answers from memory, so a call blocks for only microseconds unless it changes the hierarchy or reclaims.
 
 use std::fmt::Display;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -190,10 +190,23 @@ impl MemoryController {
 
     /// All that it has in memory, cached files too. One read.
     pub(super) fn total(&self) -> io::Result<u64> {
-        self.number(match self.version {
+        self.number(self.total_file())
+    }
+
+    fn total_file(&self) -> &'static str {
+        match self.version {
             Version::V1 => "memory.usage_in_bytes",
             Version::V2 => "memory.current",
-        })
+        }
+    }
+
+    /// Files with one number each. Unless cached files make way, the cgroup can't grow without changing one of them.
+    pub(super) fn open_counters(&self, may_swap: bool) -> io::Result<Vec<File>> {
+        let of_swap = may_swap.then_some(match self.version {
+            Version::V1 => "memory.memsw.usage_in_bytes",
+            Version::V2 => "memory.swap.current",
+        });
+        [self.total_file()].into_iter().chain(of_swap).map(|file| File::open(self.folder.join(file))).collect()
     }
 
     /// What it has in swap, with the cgroups below it.

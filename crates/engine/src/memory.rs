@@ -17,6 +17,8 @@ pub(super) const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
 const MAX_SHARE: u32 = 200;
+/// A container whose memory is steady is sampled only so often, for its helpers.
+const STEADY_SAMPLE_INTERVAL: Duration = Duration::from_secs(300);
 /// A killed process has freed its memory after this long.
 const KILL_TAKES: Duration = Duration::from_secs(2);
 
@@ -80,6 +82,7 @@ pub(super) struct Account {
     pub(super) used: Arc<MemoryUse>,
     charge: Mutex<Option<Charge>>,
     killed_at: Mutex<Option<Instant>>,
+    sampled_at: Mutex<Option<Instant>>,
 }
 
 impl Account {
@@ -89,6 +92,7 @@ impl Account {
             used: spec.memory_use.clone(),
             charge: Mutex::default(),
             killed_at: Mutex::default(),
+            sampled_at: Mutex::default(),
         }
     }
 
@@ -103,7 +107,14 @@ impl Account {
         *self.charge.lock() = None;
     }
 
+    /// Whether the last sample may be out of date.
+    pub(super) fn needs_sample(&self, now: Instant) -> bool {
+        let is_current = |at: Instant| now - at < STEADY_SAMPLE_INTERVAL && self.used.is_steady_since(at.into());
+        !self.sampled_at.lock().is_some_and(is_current)
+    }
+
     pub(super) fn note(&self, held: Held) {
+        *self.sampled_at.lock() = Some(Instant::now());
         self.used.set((held.mb() - held.swap_mb()).max(1), held.swap_mb());
         self.used.set_faults(held.faults);
         self.used.set_outside_bytes(held.helper);
@@ -165,7 +176,13 @@ mod tests {
     use super::*;
 
     fn account() -> Account {
-        Account { limit_mb: 8, used: Arc::default(), charge: Mutex::default(), killed_at: Mutex::default() }
+        Account {
+            limit_mb: 8,
+            used: Arc::default(),
+            charge: Mutex::default(),
+            killed_at: Mutex::default(),
+            sampled_at: Mutex::default(),
+        }
     }
 
     fn held(inside_kb: u64) -> Held {
@@ -184,6 +201,19 @@ mod tests {
         let account = account();
         assert_eq!(account.charge(Held { swapped: 4 << 20, ..held(512) }).mb, 5);
         assert_eq!((account.used.mb(), account.used.swap_mb()), (Some(1), 4));
+    }
+
+    #[test]
+    fn a_steady_container_is_sampled_once_and_then_seldom() {
+        let account = account();
+        account.note(held(512));
+        assert!(account.needs_sample(Instant::now()));
+        account.used.set_steady_since(Some(Instant::now().into()));
+        account.note(held(512));
+        assert!(!account.needs_sample(Instant::now()));
+        assert!(account.needs_sample(Instant::now() + STEADY_SAMPLE_INTERVAL));
+        account.used.set_steady_since(Some((Instant::now() + SAMPLE_INTERVAL).into()));
+        assert!(account.needs_sample(Instant::now()), "it has changed since the sample");
     }
 
     #[test]

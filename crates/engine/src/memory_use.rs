@@ -24,6 +24,7 @@ pub struct MemoryUse {
     faults: AtomicU64,
     outside_bytes: AtomicU64,
     stalls: Mutex<Stalls>,
+    steady_since: Mutex<Option<Instant>>,
     call_extension: Duration,
 }
 
@@ -72,6 +73,20 @@ impl MemoryUse {
 
     pub fn set_faults(&self, faults: u64) {
         self.faults.store(faults, Ordering::Relaxed);
+    }
+
+    /// Since then it has run, and its memory and its cached files have stayed within half a MB. So it has written little.
+    /// The end of that shows within a second. `None` also if the engine can't tell.
+    pub fn steady_since(&self) -> Option<Instant> {
+        *self.steady_since.lock()
+    }
+
+    pub fn is_steady_since(&self, moment: Instant) -> bool {
+        self.steady_since().is_some_and(|since| since <= moment)
+    }
+
+    pub(crate) fn set_steady_since(&self, since: Option<Instant>) {
+        *self.steady_since.lock() = since;
     }
 
     /// The sum of all its stalls until now.

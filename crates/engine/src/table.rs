@@ -8,6 +8,7 @@ use foldhash::fast::FixedState;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc;
 
+use crate::allowance::{Lookout, Watchers};
 use crate::{EngineError, EngineEvent};
 
 /// Capacity of the event channel. An exit waits when it is full, so none is lost.
@@ -18,6 +19,7 @@ pub(super) struct ContainerTable<C> {
     state: RwLock<State<C>>,
     events: mpsc::Sender<EngineEvent>,
     receiver: Mutex<Option<mpsc::Receiver<EngineEvent>>>,
+    lookout: Lookout,
 }
 
 struct State<C> {
@@ -29,7 +31,7 @@ impl<C> ContainerTable<C> {
     pub(super) fn new() -> Self {
         let (events, receiver) = mpsc::channel(MAX_EVENTS);
         let state = RwLock::new(State { containers: HashMap::default(), closed: false });
-        Self { state, events, receiver: Mutex::new(Some(receiver)) }
+        Self { state, events, receiver: Mutex::new(Some(receiver)), lookout: Lookout::default() }
     }
 
     pub(super) fn insert(&self, id: &Arc<str>, container: C) -> Result<Arc<C>, EngineError> {
@@ -77,8 +79,8 @@ impl<C> ContainerTable<C> {
         self.events.send(EngineEvent::Died { id: id.to_owned(), reason }).await.ok();
     }
 
-    pub(super) fn sender(&self) -> mpsc::Sender<EngineEvent> {
-        self.events.clone()
+    pub(super) fn watchers(&self) -> Watchers {
+        Watchers { events: self.events.clone(), lookout: self.lookout.clone() }
     }
 
     /// Later calls return `None`.

@@ -17,7 +17,7 @@ use super::bell::Lines;
 use crate::cgroup::write;
 
 /// The kernel's total moves in steps of 256 KB for each processor, which should neither ring nor move a threshold.
-const JITTER_BYTES: u64 = 512 << 10;
+pub(super) const JITTER_BYTES: u64 = 512 << 10;
 /// A threshold that the total is at while it is registered may count as crossed, so another lies this far above it.
 const SECOND_CHANCE_BYTES: u64 = 2 << 20;
 /// So much of the cache may go unnoticed, and so be replaced by memory that the container holds.

@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 use std::{fs, io};
 
 use bollard::models::ContainerState;
@@ -103,7 +104,8 @@ pub(super) async fn check_access(socket: &Path) -> Result<(), String> {
 /// Samples the containers that run, until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
     let watched = || {
-        let all = engine.table.all().into_iter().filter(|container| !container.wants_pause());
+        let now = Instant::now();
+        let all = engine.table.all().into_iter().filter(|it| !it.wants_pause() && it.account.needs_sample(now));
         Some(all.map(|container| (engine.clone(), container)).collect())
     };
     let sample = |containers: &[(Arc<Shared>, Arc<Container>)]| {

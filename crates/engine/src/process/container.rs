@@ -203,7 +203,7 @@ impl Container {
     /// Gives the container what depends on its action. No code of the action runs before this.
     pub(super) async fn assign(&self, engine: &Shared, spec: &ContainerSpec) {
         if let Some(control) = self.control() {
-            control.enforce_allowance(spec, engine.table.sender());
+            control.enforce_allowance(spec, engine.table.watchers());
         }
         if spec.is_cell() {
             return;

@@ -9,19 +9,18 @@ use std::time::Instant;
 use embermesh_core::node::PageOut;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
-use tokio::sync::mpsc::Sender;
 
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
-use crate::allowance::Allowance;
+use crate::allowance::{Allowance, Watchers};
 use crate::cgroup::Version;
 use crate::cpu_weight::CpuWeight;
 use crate::memory::{Account, Held, OOM_EXIT_WINDOW};
 use crate::page_out::page_out;
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
-use crate::{ContainerSpec, EngineEvent, Paged, start_pages};
+use crate::{ContainerSpec, Paged, start_pages};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -90,20 +89,20 @@ impl Control {
         }
     }
 
-    pub(super) fn enforce_allowance(&self, spec: &ContainerSpec, events: Sender<EngineEvent>) {
+    pub(super) fn enforce_allowance(&self, spec: &ContainerSpec, watchers: Watchers) {
         let brake = || {
             let cgroup = self.cgroup.as_ref().ok_or_else(|| io::Error::other("it has no cgroup"))?;
             self.measure();
             cgroup.brake()
         };
         let is_paused = !matches!(*self.state.lock(), State::Running);
-        if let Err(error) = self.allowance.enforce(spec, is_paused, events, brake) {
+        if let Err(error) = self.allowance.enforce(spec, is_paused, watchers, brake) {
             tracing::warn!(container = %spec.id, %error, "a container is charged its limit");
         }
     }
 
     /// Takes over a container that an earlier agent or its supervisor has paused, whatever that agent was doing to it.
-    pub(super) fn adopt(&self, spec: &ContainerSpec, events: Sender<EngineEvent>) -> Result<(), FreezeError> {
+    pub(super) fn adopt(&self, spec: &ContainerSpec, watchers: Watchers) -> Result<(), FreezeError> {
         if let Some(cgroup) = &self.cgroup {
             cgroup.memory.throttle_above(None).ok();
             if cgroup.may_swap {
@@ -117,7 +116,7 @@ impl Control {
             // The resume will only thaw it.
             freeze::continue_stopped(&self.processes()?);
         }
-        self.enforce_allowance(spec, events);
+        self.enforce_allowance(spec, watchers);
         self.allowance.end_start();
         Ok(())
     }
@@ -263,6 +262,10 @@ impl Control {
             Some(cgroup) => cgroup.processes(),
             None => members::walk(self.supervisor).map_or_else(|| members::members(&self.scope), Ok),
         }
+    }
+
+    pub(super) fn needs_check(&self, now: Instant) -> bool {
+        self.sampled_tasks.is_some() || self.account.needs_sample(now)
     }
 
     /// Takes a sample. Fails with the reason to end the container if it exceeds a limit or its charge.

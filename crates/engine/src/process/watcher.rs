@@ -3,6 +3,7 @@
 //! One pass over /proc serves all containers that have no cgroup.
 
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use embermesh_host::pace;
 
@@ -24,7 +25,10 @@ pub(super) async fn watch(engine: Weak<Shared>) {
         let stopped: Vec<_> = with(Activity::Stopped).collect();
         turn = if turn + STOPPED_PER_PASS < stopped.len() { turn + STOPPED_PER_PASS } else { 0 };
         let stopped = stopped.into_iter().skip(turn).take(STOPPED_PER_PASS);
-        Some(with(Activity::Running).chain(stopped).cloned().collect())
+        let now = Instant::now();
+        let changing =
+            with(Activity::Running).filter(|it| it.control().is_some_and(|control| control.needs_check(now)));
+        Some(changing.chain(stopped).cloned().collect())
     };
     sample_repeatedly(next, check).await;
 }

@@ -9,7 +9,7 @@ use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent};
 use futures::future::{BoxFuture, FutureExt, pending};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::Receiver;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::fixture::{LONG, SECOND, cases};
 
@@ -25,7 +25,7 @@ cases![
     a_container_is_stalled_at_its_allowance_until_that_is_raised,
     a_container_is_stalled_before_it_has_used_its_allowance_up,
     a_container_near_its_allowance_is_reported_repeatedly_without_a_stall,
-    a_calm_container_is_not_reported_again,
+    a_steady_container_is_not_reported_again_until_it_grows,
     an_allowance_is_lowered_only_if_the_container_fits,
     a_stalled_container_stays_so_over_a_pause,
     a_raise_during_a_pause_takes_effect_at_the_resume,
@@ -149,10 +149,24 @@ async fn a_container_near_its_allowance_is_reported_repeatedly_without_a_stall(m
     assert_eq!(it.spec.memory_use.stalled(), Duration::ZERO);
 }
 
-async fn a_calm_container_is_not_reported_again(mut it: Grower<'_>) {
+async fn a_steady_container_is_not_reported_again_until_it_grows(mut it: Grower<'_>) {
     it.start().await;
     it.report_of(1).await;
     it.until_calm().await;
+    let used = it.spec.memory_use.clone();
+    let steady = async {
+        // Its own thread takes one more look before it leaves the container to the lookout.
+        while used.steady_since().is_none_or(|since| since.elapsed() < SECOND * 3 / 2) {
+            sleep(SECOND / 20).await;
+        }
+    };
+    timeout(LONG, steady).await.expect("it is never steady");
+    let since = used.steady_since().unwrap();
+    // This is too little for the kernel's bell.
+    let grown_mb = it.held_mb() + 4;
+    it.run(json!({"do": "keep", "mb": 5})).await;
+    timeout(5 * SECOND, it.report_of(grown_mb)).await.expect("its growth is not reported");
+    assert!(!used.is_steady_since(since));
 }
 
 async fn an_allowance_is_lowered_only_if_the_container_fits(mut it: Grower<'_>) {

@@ -16,7 +16,7 @@ impl Container {
             self.sample_memory();
             self.meter.get().ok_or_else(|| io::Error::other("the agent can't see the cgroups of containers"))?.brake()
         };
-        if let Err(error) = self.allowance.enforce(spec, self.wants_pause(), engine.table.sender(), brake) {
+        if let Err(error) = self.allowance.enforce(spec, self.wants_pause(), engine.table.watchers(), brake) {
             self.allowance_lack.get_or_init(|| error.to_string());
         }
     }

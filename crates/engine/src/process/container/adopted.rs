@@ -82,7 +82,7 @@ pub(super) async fn take_over(
     let (shared, adopting, planned, supervisor) = (engine.clone(), container.clone(), spec.clone(), process.pid);
     let controlled = tokio::task::spawn_blocking(move || {
         let control = adopting.take_control(&shared, &planned, supervisor);
-        control.adopt(&planned, shared.table.sender()).map_err(|error| format!("it can't be paused: {error}"))?;
+        control.adopt(&planned, shared.table.watchers()).map_err(|error| format!("it can't be paused: {error}"))?;
         link_volume(&shared, &planned)
     });
     process.volume_link = controlled.await.map_err(|error| format!("the adoption was cancelled: {error}"))??;
