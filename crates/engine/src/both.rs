@@ -97,8 +97,8 @@ impl Engine for BothEngines {
     }
 
     fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
-        let processes = |id: &String| [self.process.processes_of(id), self.docker.processes_of(id)].concat();
-        ProcessorTimes::read(self.process.cpu_cgroup(), ids.iter().map(processes))
+        let time = |id: &String| self.process.processor_time(id) + self.docker.processor_time(id);
+        ProcessorTimes::read(self.process.cpu_cgroup(), ids.iter().map(time))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -36,14 +36,14 @@ struct Quota {
 
 impl ProcessorTimes {
     /// The lowest quota of `cgroup` and those above it counts.
-    pub(crate) fn read(cgroup: Option<&Path>, containers: impl Iterator<Item = Vec<i32>>) -> Option<Self> {
+    pub(crate) fn read(cgroup: Option<&Path>, containers: impl Iterator<Item = Duration>) -> Option<Self> {
         let allowed = sched_getaffinity(getpid()).ok()?;
         let stat = fs::read_to_string("/proc/stat").ok()?;
         Some(Self {
             at: Instant::now(),
             host: Ticks::parse(&stat, |processor| allowed.is_set(processor).unwrap_or(false)),
             quota: cgroup.into_iter().flat_map(Path::ancestors).filter_map(Quota::of).min_by_key(|quota| quota.percent),
-            containers: containers.map(|processes| processes.into_iter().map(time_of).sum()).collect(),
+            containers: containers.collect(),
         })
     }
 
@@ -64,6 +64,12 @@ impl ProcessorTimes {
     pub fn percent_since(&self, before: &Self, time: Duration) -> u32 {
         (100.0 * time.div_duration_f64(self.at - before.at)).round() as u32
     }
+}
+
+/// The processor time of a container. `unified` is its cgroup in the v2 hierarchy, whose one file is cheaper to read.
+pub(crate) fn time_of_container(unified: Option<&Path>, processes: impl FnOnce() -> Vec<i32>) -> Duration {
+    let used_us = unified.and_then(|folder| value_of(&fs::read_to_string(folder.join("cpu.stat")).ok()?, "usage_usec"));
+    used_us.map_or_else(|| processes().into_iter().map(time_of).sum(), Duration::from_micros)
 }
 
 impl Ticks {

@@ -211,6 +211,10 @@ impl Container {
         self.meter.get().map(Meter::processes).unwrap_or_default()
     }
 
+    pub(super) fn processor_time(&self) -> Duration {
+        self.meter.get().map_or(Duration::ZERO, Meter::processor_time)
+    }
+
     /// Without a meter, the container is charged its limit.
     async fn find_meter(&self, engine: &Shared, id: &str) {
         let Ok(inspected) = engine.api.inspect(id).await else { return };

@@ -182,6 +182,10 @@ impl DockerEngine {
         self.shared.table.get(id).map(|container| container.processes()).unwrap_or_default()
     }
 
+    pub(crate) fn processor_time(&self, id: &str) -> Duration {
+        self.shared.table.get(id).map_or(Duration::ZERO, |container| container.processor_time())
+    }
+
     pub(crate) fn demand(&self) -> Demand {
         let mut demand = Demand::default();
         for container in self.shared.table.all() {
@@ -230,7 +234,7 @@ impl Engine for DockerEngine {
 
     fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
         // Docker's containers are outside the agent's quota.
-        ProcessorTimes::read(None, ids.iter().map(|id| self.processes_of(id)))
+        ProcessorTimes::read(None, ids.iter().map(|id| self.processor_time(id)))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use bollard::models::ContainerState;
@@ -19,6 +19,7 @@ use super::parent::parent_of;
 use crate::allowance::Brake;
 use crate::cgroup::{MemoryController, Placement, value_of};
 use crate::memory::{Held, sample_repeatedly};
+use crate::processors::time_of_container;
 use crate::resident::Resident;
 
 #[derive(Debug, Clone)]
@@ -63,6 +64,10 @@ impl Meter {
     pub(super) fn processes(&self) -> Vec<i32> {
         let listed = fs::read_to_string(self.memory.folder.join("cgroup.procs")).unwrap_or_default();
         listed.lines().filter_map(|pid| pid.parse().ok()).collect()
+    }
+
+    pub(super) fn processor_time(&self) -> Duration {
+        time_of_container(self.unified.as_deref(), || self.processes())
     }
 
     /// The container's network namespace.

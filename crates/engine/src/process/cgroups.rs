@@ -183,6 +183,10 @@ impl Cgroup {
         }
     }
 
+    pub(super) fn unified(&self) -> Option<&Path> {
+        self.freezer.as_deref()
+    }
+
     pub(super) fn brake(&self) -> io::Result<Brake> {
         Brake::new(&self.memory, self.freezer.as_deref(), self.may_swap)
     }

@@ -38,6 +38,7 @@ use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
+use crate::processors::time_of_container;
 use crate::service::server::Server;
 use crate::service::{Body, VolumeSpec, Work, arrivals};
 use crate::shared_limit::Portion;
@@ -192,6 +193,12 @@ impl ProcessEngine {
         self.shared.table.get(id).ok().and_then(|it| it.control()?.processes().ok()).unwrap_or_default()
     }
 
+    pub(crate) fn processor_time(&self, id: &str) -> Duration {
+        let Ok(container) = self.shared.table.get(id) else { return Duration::ZERO };
+        let unified = container.control().and_then(|control| control.cgroup.as_ref()?.unified());
+        time_of_container(unified, || self.processes_of(id))
+    }
+
     pub(crate) fn demand(&self) -> Demand {
         let mut demand = Demand::default();
         for container in self.shared.table.all() {
@@ -284,7 +291,7 @@ impl Engine for ProcessEngine {
     }
 
     fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
-        ProcessorTimes::read(self.cpu_cgroup(), ids.iter().map(|id| self.processes_of(id)))
+        ProcessorTimes::read(self.cpu_cgroup(), ids.iter().map(|id| self.processor_time(id)))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
