@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::files::{Disk, DiskHistory, Excess, Written};
@@ -26,6 +27,8 @@ const DISK_PERIOD: Duration = Duration::from_millis(200);
 const LEAST_PAUSE: Duration = Duration::from_secs(3);
 const PAUSE_FACTOR: u32 = 200;
 const MOST_PAUSE: Duration = Duration::from_secs(300);
+/// While no disk fills, each container lengthens the time between two looks for those that are due by this.
+const SCAN_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(1);
 /// So that a container with very many files does not hide what the others write.
 const MEASURED_AT_ONCE: usize = 3;
 /// A measurement that takes longer, as on a hung disk, goes on without its turn.
@@ -37,6 +40,18 @@ pub(super) struct Measured {
     began: Instant,
     took: Duration,
     was_paused: bool,
+    /// How many the container had been sent before.
+    requests: u64,
+    /// The first of the latest measurements between which it has had no request, and its memory and its files have not changed.
+    quiet_since: Instant,
+}
+
+impl Measured {
+    /// A container that has been quiet for some time is left alone for as long again.
+    fn pause(&self, is_quiet: bool) -> Duration {
+        let usual = (PAUSE_FACTOR * self.took).max(LEAST_PAUSE);
+        if is_quiet { usual.max(self.began - self.quiet_since) } else { usual }
+    }
 }
 
 /// Reads the disks' free space. While a reading hangs, the last one stands for it, and no other begins.
@@ -66,14 +81,19 @@ impl LocalContainer {
         self.files.lock().as_ref().is_none_or(|last| !last.was_paused || self.up_since().resume >= Some(last.began))
     }
 
-    fn is_due(&self, disk_filled: Instant, most_pause: Duration) -> bool {
+    /// What a program writes passes through its cached files, so steady memory means that it has written little.
+    fn is_quiet_since(&self, last: &Measured) -> bool {
+        self.requests.load(Ordering::Relaxed) == last.requests && self.memory_use.is_steady_since(last.began)
+    }
+
+    fn is_due(&self, now: Instant, disk_filled: Instant, most_pause: Duration) -> bool {
         self.files.lock().as_ref().is_none_or(|last| {
             let pause = if last.began < disk_filled {
                 2 * last.took
             } else {
-                (PAUSE_FACTOR * last.took).max(LEAST_PAUSE).min(most_pause)
+                last.pause(self.is_quiet_since(last)).min(most_pause)
             };
-            last.began.elapsed() >= pause
+            now - last.began >= pause
         })
     }
 }
@@ -97,17 +117,26 @@ impl FileMeter {
         let most_pause = self.context.config().protocol.idle_timeout.map_or(MOST_PAUSE, |it| MOST_PAUSE.min(it / 2));
         let mut measurements = FuturesUnordered::new();
         let mut under_way = BTreeSet::new();
+        let mut next_scan = Instant::now();
         loop {
             let next = Instant::now() + DISK_PERIOD;
-            let writers = self.writers();
-            for (device, disk) in if writers.is_empty() { Disks::new() } else { gauge.read().await } {
+            let has_writers = self.table.read().values().any(|local| local.may_have_written());
+            for (device, disk) in if has_writers { gauge.read().await } else { Disks::new() } {
                 if histories.entry(device).or_default().has_filled(disk, self.files_bound(disk)) {
                     disk_filled = Instant::now();
                 }
             }
-            for (number, local) in writers {
-                if local.is_due(disk_filled, most_pause) && under_way.insert(number) {
-                    measurements.push(self.measure_files(files, number, local, &turns));
+            let now = Instant::now();
+            if now >= next_scan || now - disk_filled < LEAST_PAUSE {
+                let all = self.table.read();
+                next_scan = now + SCAN_PAUSE_PER_CONTAINER * all.len() as u32;
+                for (number, local) in all.iter() {
+                    if local.is_due(now, disk_filled, most_pause)
+                        && local.may_have_written()
+                        && under_way.insert(*number)
+                    {
+                        measurements.push(self.measure_files(files, *number, local.clone(), &turns));
+                    }
                 }
             }
             let mut has_news = false;
@@ -127,14 +156,6 @@ impl FileMeter {
             }
             sleep_until(next).await;
         }
-    }
-
-    fn writers(&self) -> Vec<(u64, Arc<LocalContainer>)> {
-        let all = self.table.read();
-        all.iter()
-            .filter(|(_, local)| local.may_have_written())
-            .map(|(number, local)| (*number, local.clone()))
-            .collect()
     }
 
     async fn disks(&self) -> Disks {
@@ -163,6 +184,7 @@ impl FileMeter {
     ) -> u64 {
         let turn = turns.acquire().await;
         let began = Instant::now();
+        let requests = local.requests.load(Ordering::Relaxed);
         let was_paused = self.context.driver().look(|core| core.inventory().is_paused(number));
         let mut measurement = Box::pin(async {
             let footprint = files.footprint(&local.id).await?;
@@ -176,7 +198,11 @@ impl FileMeter {
             Err(_) => measurement.await,
         };
         if let Some(footprint) = footprint {
-            *local.files.lock() = Some(Measured { footprint, began, took: began.elapsed(), was_paused });
+            let mut measured = local.files.lock();
+            let alike =
+                measured.as_ref().filter(|last| last.footprint.bytes == footprint.bytes && local.is_quiet_since(last));
+            let quiet_since = alike.map_or(began, |last| last.quiet_since);
+            *measured = Some(Measured { footprint, began, took: began.elapsed(), was_paused, requests, quiet_since });
         }
         number
     }
@@ -210,5 +236,25 @@ impl FileMeter {
             };
             files.end(&all[&container].id, reason);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quiet_container_is_measured_ever_less_often_until_it_stirs() {
+        let quiet_since = Instant::now();
+        let after = |seconds| Measured {
+            footprint: Footprint { device: 1, bytes: 0 },
+            began: quiet_since + Duration::from_secs(seconds),
+            took: Duration::from_millis(1),
+            was_paused: false,
+            requests: 0,
+            quiet_since,
+        };
+        assert_eq!([0, 6, 96].map(|seconds| after(seconds).pause(true).as_secs()), [3, 6, 96]);
+        assert_eq!(after(96).pause(false), LEAST_PAUSE);
     }
 }
