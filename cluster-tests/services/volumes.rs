@@ -142,7 +142,8 @@ fn the_agent_opens_nothing_in_the_volume_of_a_paused_service() {
     let site = Site::with_volume(Plan::nodes(1).each(|node| Settings { wrapper: wrapper.to_vec(), ..node }));
     let paused = site.volume()["id"].as_str().unwrap().to_owned();
     site.types(&format!("embermesh pause --force {}", site.mesh[1].containers()[0]["container_id"]));
-    site.types(&format!("{DEPLOY} --name awake --volume --no-pause"));
+    let writer = "while head -c 1M /dev/zero >> $EMBERMESH_VOLUME/log; do sleep 1; done & exec python3 server.py";
+    site.types(&format!("embermesh deploy web --name awake --volume --run '{writer}'"));
     // Each measurement opens the folder of the other service.
     until("one measurement follows another with no look at the paused volume", || {
         let trace = fs::read_to_string(&trace).unwrap();

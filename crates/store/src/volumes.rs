@@ -49,7 +49,7 @@ pub use self::packs::{Packs, names_in};
 pub use self::parts::{PartReader, part_of_pieces, parts_of_listing};
 pub use self::patch::Patch;
 pub use self::scan::{Scan, Writers};
-pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, Spare, is_disk_full};
+pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, Spare, is_disk_full, usable_bytes};
 pub use self::spool::Spool;
 pub use self::tar_writer::TarWriter;
 pub use self::undo::UndoOutcome;

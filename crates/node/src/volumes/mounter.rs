@@ -74,6 +74,7 @@ struct Mount {
     rest: Rest,
     used_mb: Option<u64>,
     measured_in: Option<Rest>,
+    measured: Option<sizes::Measured>,
     /// The deployments that are under way, by their revisions.
     attempts: BTreeMap<String, Attempt>,
     /// A version without a trial that may start without a snapshot.
@@ -111,6 +112,7 @@ impl Mount {
     fn note_change(&mut self) {
         self.rest.0 += 1;
         self.used_mb = None;
+        self.measured = None;
         self.start = None;
         self.had_contact = false;
     }

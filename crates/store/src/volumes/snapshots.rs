@@ -75,7 +75,12 @@ pub struct Snapshots {
 
 /// Whether the disk has no more left than the store's reserve.
 pub fn is_disk_full(folder: &Path) -> bool {
-    Disk::at(folder).is_ok_and(|disk| disk.usable_bytes == 0)
+    usable_bytes(folder).is_ok_and(|bytes| bytes == 0)
+}
+
+/// What the disk has left beside the store's reserve.
+pub fn usable_bytes(folder: &Path) -> io::Result<u64> {
+    Disk::at(folder).map(|disk| disk.usable_bytes).map_err(io::Error::other)
 }
 
 impl Room {
