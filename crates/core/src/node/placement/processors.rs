@@ -9,7 +9,7 @@ use crate::node::views::Starts;
 use crate::node::{Action, Node};
 use crate::parts::pool::ContainerPool;
 use crate::pressure::ProcessorUse;
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// An action that uses less of one processor is not worth moving.
 const LEAST_MOVED_PERCENT: u32 = 3;
@@ -18,7 +18,8 @@ const SETTLES_US: Micros = 4 * SECOND;
 
 impl Node {
     pub(in crate::node) fn handle_processor_use(&mut self, measured: &ProcessorUse) {
-        let period_us = self.now.since(self.env.processors.measured_at);
+        let measured_before = self.env.processors.measured_at;
+        let period_us = self.now.since(measured_before);
         let mut percents = BTreeMap::from_iter(measured.containers.iter().copied());
         let services = self.pool.active().filter(|(_, container)| container.may_work(self.now, self.cfg()));
         for number in Vec::from_iter(services.map(|(number, _)| number)) {
@@ -40,15 +41,18 @@ impl Node {
             let percent = percents.get(&number).copied().unwrap_or(0);
             let fills_host =
                 of_actions.get(&self.pool[number].action).is_some_and(|sum| self.env.processors.holds_back(*sum));
-            let action = self.actions.get(&self.pool[number].action);
-            let has_other_copy =
-                action.is_some_and(|it| self.copies().owners(it).any(|(_, advert)| advert.containers() > 0));
+            // Only a relief depends on that.
+            let has_other_copy = self.pool[number].pace.0.relieved_until > Time::default()
+                && (self.actions.get(&self.pool[number].action))
+                    .is_some_and(|it| self.copies().owners(it).any(|(_, advert)| advert.containers() > 0));
             self.pool.change(number, |container| {
                 container.note_processor_time(percent, period_us, fills_host, self.now);
                 container.pace.0.review_relief(has_other_copy, self.env.processors.is_saturated(), self.now);
             });
             // No event of its own makes its advert say so.
-            if self.pool[number].is_untried(self.now) {
+            let container = &self.pool[number];
+            let is_news = !container.is_untried(measured_before) || container.silent_us(self.now) > 0;
+            if container.is_untried(self.now) && is_news {
                 self.touch_container(number);
             }
         }

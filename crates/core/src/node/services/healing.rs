@@ -57,12 +57,16 @@ impl Replacements {
 impl Node {
     /// Called in each probe period. A check is no use of a container, so it keeps none awake.
     pub(in crate::node) fn check_services(&mut self) {
-        let services = self.pool.active().filter(|(_, container)| container.is_service() && container.takes_work());
-        for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
-            let Some(action) = self.actions.get(&name) else { continue };
+        let now = self.now;
+        let period_us = self.cfg().probe_period_us();
+        let is_in_use = |c: &Container| !c.runs().is_empty() || now.since(c.idle_since) < period_us;
+        // Most services are idle and well.
+        let is_notable = |c: &Container| c.is_failing() || c.is_suspect(now) || is_in_use(c);
+        let notable = self.pool.containers().filter(|container| container.is_service() && is_notable(container));
+        for name in BTreeSet::from_iter(notable.map(|container| container.action.clone())) {
+            let works = |action: &&Action| self.pool.of(&action.containers).any(|(_, c)| c.takes_work());
+            let Some(action) = self.actions.get(&name).filter(works) else { continue };
             let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
-            let is_in_use =
-                |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.cfg().probe_period_us();
             let is_due = |c: &Container| {
                 has_unready
                     || c.is_suspect(self.now)
