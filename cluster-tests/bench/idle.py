@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the processor time of a node whose services are all paused, with all of its processes and threads."""
+"""Measures the processor time of a node whose services are all idle. Settings in EMBERMESH_ variables reach the agent."""
 
 import argparse
 import os
@@ -13,10 +13,8 @@ from pathlib import Path
 
 from agent import free_port, serving
 from restarts import SERVER, get
-from slow_starts import ask, until
+from slow_starts import ask
 from tables import print_table
-
-SETTLES_S = 20
 
 
 def descendants(pid: int) -> list[int]:
@@ -24,6 +22,13 @@ def descendants(pid: int) -> list[int]:
         int(child) for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()
     ]
     return [below for child in children for below in (child, *descendants(child))]
+
+
+def is_helper(pid: int, program: str) -> bool:
+    """Whether it is a container's supervisor, with its relay, or its proxy."""
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/exe").samefile(program)
+    return False
 
 
 def processor_s(pids: list[int]) -> float:
@@ -39,7 +44,9 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="a release build of embermesh")
     parser.add_argument("--services", type=int, default=1000, help="default: 1000")
-    parser.add_argument("--seconds", type=int, default=60, help="that are measured (default: 60)")
+    parser.add_argument("--seconds", type=int, default=300, help="that are measured (default: 300)")
+    parser.add_argument("--settle", type=int, default=300, help="seconds of idleness before that (default: 300)")
+    parser.add_argument("--volumes", action="store_true", help="gives each service a volume")
     args = parser.parse_args()
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
@@ -47,29 +54,26 @@ def main() -> None:
 
     def start(nth: int) -> None:
         deploy = ["deploy", f"{folder}/app", f"--name=s{nth}", "--run=exec python3 -S server.py"]
+        deploy += ["--volume"] if args.volumes else []
         subprocess.run([args.program, f"--api=127.0.0.1:{api}", *deploy], check=True, capture_output=True)
         if (status := get(ingress, "/", {"Host": f"s{nth}.guest.localhost"})[0]) != 200:
             raise SystemExit(f"error: service {nth} has answered {status}")
 
-    def paused() -> int:
+    def running() -> int:
         containers = ask(api, "GET", "/mesh/v1/containers")["containers"]
-        return sum(container["state"] == "paused" for container in containers)
+        return sum(container["state"] == "warm" for container in containers)
 
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp"))
         Path(folder, "app").mkdir()
         Path(folder, "app/server.py").write_text(SERVER)
-        # The services pause early, and stay.
-        settings = [
-            "EMBERMESH_LOG=error",
-            "EMBERMESH_PROTOCOL_CONCURRENT_GRACE=2s",
-            "EMBERMESH_PROTOCOL_IDLE_TIMEOUT=8h",
-        ]
+        settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("EMBERMESH_")]
         ports = [f"--api=127.0.0.1:{api}", f"--ingress=127.0.0.1:{ingress}", f"--mesh=127.0.0.1:{free_port()}"]
         agent = [
             "env",
             "-i",
             "PATH=/usr/bin:/bin",
+            "EMBERMESH_LOG=error",
             *settings,
             args.program,
             "agent",
@@ -79,16 +83,16 @@ def main() -> None:
         stack.enter_context(serving(agent, api))
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(start, range(args.services)))
-        until(lambda: paused() == args.services, 1)
-        time.sleep(SETTLES_S)
+        time.sleep(args.settle)
         agents_pid, *others = descendants(os.getpid())
-        before = [processor_s([agents_pid]), processor_s(others)]
+        helpers = [pid for pid in others if is_helper(pid, args.program)]
+        groups = [[agents_pid], helpers, list(set(others) - set(helpers))]
+        before = [processor_s(pids) for pids in groups]
         time.sleep(args.seconds)
-        after = [processor_s([agents_pid]), processor_s(others)]
+        after = [processor_s(pids) for pids in groups]
         percents = [f"{100 * (end - begin) / args.seconds:.2f}" for begin, end in zip(before, after, strict=True)]
-        print_table(
-            ["paused services", "% of a core: the agent", "all other processes"], [[f"{paused():,}", *percents]]
-        )
+        heads = ["running services", "% of a core: the agent", "its helpers", "the servers"]
+        print_table(heads, [[f"{running():,}", *percents]])
 
 
 if __name__ == "__main__":
