@@ -79,6 +79,7 @@ test_tools() {
     command -v iptables > /dev/null || missing+=(iptables)
     command -v tcpdump > /dev/null || missing+=(tcpdump)
     command -v curl > /dev/null || missing+=(curl)
+    [ -x /usr/bin/git ] || missing+=(git)
     command -v openssl > /dev/null || missing+=(openssl)
     command -v nsenter > /dev/null || missing+=(util-linux)
     command -v faketime > /dev/null || missing+=(faketime)

@@ -1,6 +1,7 @@
 //! The operator's folder of certificates.
 
 use super::Site;
+use super::requests::owner_and_holder;
 use crate::support::{Hosts, Plan, expect_words, until};
 
 #[test]
@@ -33,6 +34,31 @@ fn certificates_are_chosen_by_name_and_can_be_added_and_renewed_without_a_restar
     assert!(serves("a", "a.example"));
     make("a", "a.example");
     until("the renewed certificate is served", || serves("a", "a.example"));
+}
+
+#[test]
+#[ignore = "needs Python, openssl and Debian's git"]
+fn git_with_gnutls_pushes_over_http_1_through_a_peer() {
+    let folder = tempfile::tempdir().unwrap();
+    let tls = folder.path().to_str().unwrap();
+    let line = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a \
+                -addext subjectAltName=DNS:a.example -keyout a.key -out a.crt";
+    let made = std::process::Command::new("openssl").args(line.split(' ')).current_dir(tls).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    let site = Site::start(owner_and_holder().set("EMBERMESH_SERVICES_CERTIFICATES", tls));
+    site.deploy("--host a.example");
+    let git = "/usr/bin/git -c user.name=a -c user.email=a@a.example";
+    site.user.types(0, &format!("{git} init -q code && head -c 3M /dev/urandom > code/noise"));
+    site.user.types(0, &format!("cd code && {git} add noise && {git} commit -qm noise"));
+    let port = site.ingress(2).port();
+    let said = site.user.types(
+        0,
+        &format!(
+            "cd code && GIT_TRACE_CURL=1 GIT_TRACE_CURL_NO_DATA=1 GIT_SSL_CAINFO={tls}/a.crt timeout 60 \
+             {git} -c http.curloptResolve=a.example:{port}:127.0.0.1 push https://a.example:{port}/repo HEAD"
+        ),
+    );
+    expect_words(&said, &["POST /repo/git-receive-pack HTTP/1.1", "[new branch]"]);
 }
 
 #[test]

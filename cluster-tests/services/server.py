@@ -14,6 +14,7 @@
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 /job                     is busy from then on, until it is told its deadline
 /count                   adds a byte to a file in the volume, or ?bytes=N, and answers its size
+/repo/…                  takes pushes of git
 /volume                  the path of the volume
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
@@ -22,6 +23,8 @@ import itertools
 import json
 import os
 import socket
+import subprocess
+import tempfile
 import time
 import uuid
 from collections.abc import Iterable, Iterator
@@ -108,6 +111,11 @@ class Handler(BaseHTTPRequestHandler):
                 file.write(b"x" * int(query.get("bytes", 1)))
                 os.fsync(file)
                 self.stream("text/plain", [b"%d" % file.tell()])
+        elif path == "/repo/info/refs":
+            refs = b"001f# service=git-receive-pack\n0000" + receive_pack(b"", "--advertise-refs")
+            self.stream("application/x-git-receive-pack-advertisement", [refs])
+        elif path == "/repo/git-receive-pack":
+            self.stream("application/x-git-receive-pack-result", filter(None, [receive_pack(b"".join(self.body()))]))
         elif path == "/volume":
             self.stream("text/plain", [os.environ["EMBERMESH_VOLUME"].encode()])
         elif path == "/held":
@@ -158,6 +166,14 @@ class Handler(BaseHTTPRequestHandler):
 def job(busy: socket.socket) -> None:
     with busy, busy.makefile() as lines:
         print(f"the job ends with {int(lines.readline())} s left")
+
+
+def receive_pack(request: bytes, *options: str) -> bytes:
+    """Each request meets an empty repository."""
+    with tempfile.TemporaryDirectory() as repository:
+        subprocess.check_call(["/usr/bin/git", "init", "-q", "--bare", repository])
+        command = ["/usr/bin/git", "receive-pack", "--stateless-rpc", *options, repository]
+        return subprocess.check_output(command, input=request)
 
 
 def events(query: dict[str, str]) -> Iterator[bytes]:

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `listener` | accepts connections, and bounds their number |
 //! | `connection` | one connection: TLS, HTTP/1.1 or HTTP/2, and its end |
+//! | `alpn` | which clients are kept on HTTP/1.1 |
 //! | `activity`, `socket` | notice that a client has gone quiet, or does not read |
 //! | `access`, `session` | who may call a private service, and how browsers sign in |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
@@ -39,6 +40,7 @@ use tokio_util::sync::CancellationToken;
 
 mod access;
 mod activity;
+mod alpn;
 mod client;
 mod connection;
 mod head_filter;

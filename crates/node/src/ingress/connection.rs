@@ -18,11 +18,11 @@ use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::Ingress;
 use super::activity::{Activity, Exchange, Tracked};
 use super::client::Client;
 use super::head_filter::HeadFilter;
 use super::socket::Socket;
+use super::{Ingress, alpn};
 use crate::actions::registry::entity::Action;
 use crate::api::TLS_HANDSHAKE;
 use crate::peers::net::Stream;
@@ -97,6 +97,7 @@ impl Ingress {
         }
         let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
         let config = self.certificates.config(&begun.client_hello()).ok_or(io::ErrorKind::NotFound)?;
+        let config = alpn::adapt(config, &begun.client_hello());
         client.has_tls = true;
         Ok((Box::new(begun.into_stream(config).await?), client))
     }
