@@ -27,6 +27,7 @@ import subprocess
 import tempfile
 import time
 import uuid
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Lock, Thread
@@ -38,6 +39,7 @@ seen: list[str] = []
 hung_up: list[str] = []
 taken: list[bytes] = []
 broken: list[str] = []
+sent: Counter[str] = Counter()
 one_worker = Lock()
 
 
@@ -136,6 +138,7 @@ class Handler(BaseHTTPRequestHandler):
             "instance": INSTANCE,
             "client": self.client_address[0],
             "greeting": os.environ.get("GREETING"),
+            "sent": dict(sent),
             "seen": seen[-100:],
             "hung_up": hung_up[-100:],
         }
@@ -161,6 +164,7 @@ class Handler(BaseHTTPRequestHandler):
         self.head(200, f"Content-Type: {kind}", "Transfer-Encoding: chunked")
         for piece in itertools.chain(pieces, [b""]):
             self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
+            sent[self.path] += len(piece)
 
 
 def job(busy: socket.socket) -> None:

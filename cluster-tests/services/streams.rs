@@ -64,10 +64,12 @@ fn streams_outlast_their_lease_and_a_hang_up_reaches_the_program() {
 
 #[test]
 #[ignore = "needs Python"]
-fn stalled_readers_hold_up_their_own_senders_and_nobody_else() {
+fn stalled_readers_hold_little_and_hold_up_only_their_own_senders() {
     let site = Site::start(owner_and_holder());
     site.deploy("");
-    let stalled = Vec::from_iter((0..12).map(|_| opened(&site, 2, ENDLESS)));
+    let paths = Vec::from_iter((0..16).map(|number| format!("{ENDLESS}&number={number}")));
+    let stalled =
+        Vec::from_iter(paths.iter().zip([1, 2, 2, 2].repeat(4)).map(|(path, node)| opened(&site, node, path)));
     // Nobody reads its echo, so this fills both directions.
     let (mut unread, megabyte) = (upgraded(&site, 2), vec![0; 1 << 20]);
     unread.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
@@ -75,6 +77,11 @@ fn stalled_readers_hold_up_their_own_senders_and_nobody_else() {
     assert_eq!(refusal.kind(), ErrorKind::WouldBlock);
     expect_echo(&mut upgraded(&site, 2));
     assert_eq!(site.curl(2, 0, "/bytes?count=10000000 | wc -c").trim(), "10000000");
+    let sent = &site.about(1, "/")["sent"];
+    for path in &paths {
+        // It includes the reader's own buffer.
+        assert!((1..2 << 20).contains(&sent[path].as_u64().unwrap()), "{sent}");
+    }
     drop((stalled, unread));
     site.await_busy_slots(0);
 }

@@ -6,8 +6,10 @@
 //! - `listeners`: the listening sockets of a network.
 //! - `visitor`: the address from which requests reach a server.
 //! - `siblings`: where a container calls the services of its namespace; `internal` is the same for its TCP services.
+//! - `buffers`: how much may wait for a slow reader.
 //! - `netlink`, `nftables`, `interfaces`: the kernel's interfaces, so that neither the host nor an image needs a tool.
 
+pub mod buffers;
 pub(crate) mod door;
 pub(crate) mod firewall;
 mod host;

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::door::Door;
 use super::netlink::{Encoded, Netlink};
-use super::{interfaces, nftables as nft, relay, siblings};
+use super::{buffers, interfaces, nftables as nft, relay, siblings};
 use crate::ContainerSpec;
 use crate::logs::Stream;
 
@@ -65,6 +65,7 @@ impl Outlet {
         listener.set_ip_transparent_v4(true)?;
         // An accepted socket counts as bound to the server's port, on which the program may want to listen too.
         listener.set_reuse_address(true)?;
+        buffers::limit_received(&listener)?;
         listener.bind(&LISTENER.into())?;
         listener.listen(BACKLOG)?;
         Ok(Self { listener, hosts })
@@ -142,6 +143,7 @@ fn write_hosts(mut file: &File, names: &Names) -> io::Result<()> {
 impl Connection {
     pub fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
+        buffers::limit_unsent(&stream)?;
         SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
         Ok(Self { stream })
     }

@@ -14,7 +14,7 @@ use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,7 +24,7 @@ use super::pool::{Connection, Pool};
 use super::{Body, NOT_READY, STOP_TIMEOUT, greeting};
 use crate::logs::{LogSink, Stream};
 use crate::network::door::Door;
-use crate::network::{internal, listeners, visitor};
+use crate::network::{buffers, internal, listeners, visitor};
 use crate::{ContainerSpec, EngineError, MemoryUse};
 
 /// Only a full backlog makes connecting slow.
@@ -411,11 +411,15 @@ impl Server {
 
     async fn dial(&self, place: &Place, address: SocketAddr) -> io::Result<TcpStream> {
         let dial = async {
-            let Some(door) = place.door.clone() else { return TcpStream::connect(address).await };
-            let socket = spawn_blocking(move || door.socket(address)).await??;
-            if self.has_visitor_address {
+            let socket = match place.door.clone() {
+                Some(door) => spawn_blocking(move || door.socket(address)).await??,
+                None if address.is_ipv4() => TcpSocket::new_v4()?,
+                None => TcpSocket::new_v6()?,
+            };
+            if place.door.is_some() && self.has_visitor_address {
                 visitor::bind(&socket, address)?;
             }
+            buffers::limit_received(&socket)?;
             socket.connect(address).await
         };
         timeout(CONNECT, dial).await?

@@ -8,9 +8,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
+
+use crate::network::buffers::PIECE_BYTES;
 
 /// How long a failed write is held back. Only a reader that has stalled takes so long to find the end.
 const LAST_READS: Duration = Duration::from_secs(5);
@@ -28,7 +30,8 @@ impl Socket {
 
 impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        // hyper makes a piece of each read. Its own limit is larger, since that also applies to the head.
+        Pin::new(&mut (&mut self.stream).take(PIECE_BYTES as u64)).poll_read(cx, buffer)
     }
 }
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_engine::network::buffers::{self, PIECE_BYTES};
 use embermesh_engine::service::{Body, BodyError};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -68,6 +69,7 @@ impl Ingress {
             .http2()
             .max_header_list_size(MAX_HEAD_BYTES)
             .max_concurrent_streams(MOST_STREAMS)
+            .max_send_buf_size(PIECE_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(MOST_STREAMS * STREAM_WINDOW_BYTES);
         let service = service_fn(|request| self.clone().exchange(request, caller.clone(), activity.begin()));
@@ -89,6 +91,7 @@ impl Ingress {
     async fn open(&self, socket: Socket) -> io::Result<(Box<dyn Stream>, Client)> {
         let (stream, mut first) = (&socket.stream, [0]);
         stream.set_nodelay(true)?;
+        buffers::limit_unsent(stream)?;
         let proxies = &self.context.config().listen.trusted_proxies;
         let mut client = Client::new(stream.peer_addr()?.ip(), stream.local_addr()?.ip(), proxies);
         stream.peek(&mut first).await?;

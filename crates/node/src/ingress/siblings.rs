@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
+use embermesh_engine::network::buffers;
 use embermesh_engine::network::siblings::Listener;
 use embermesh_engine::service::Body;
 use futures::FutureExt as _;
@@ -40,6 +41,7 @@ impl Ingress {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                buffers::limit_unsent(&stream)?;
                 first_contact.clone().await;
                 self.spawn_sibling(stream, &namespace, &closing)
             }

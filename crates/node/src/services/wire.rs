@@ -3,10 +3,12 @@
 //! Heads travel as messages, so that HTTP/2's rules for headers do not apply to them. A body ends as in HTTP/2: with the
 //! stream's end or its trailers if it is whole, and else with a reset. Dropping both halves early resets the stream.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use embermesh_core::mutations::{Mutation, on};
+use embermesh_engine::network::buffers::PIECE_BYTES;
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_proto::v1;
 use h2::server::SendResponse;
@@ -130,16 +132,16 @@ impl Receiver {
         if !self.unread.is_empty() {
             reader.send(Some(Frame::data(std::mem::take(&mut self.unread)))).await?;
         }
-        let (mut waiting, mut is_open) = (BytesMut::new(), true);
+        let (mut waiting, mut is_open) = (VecDeque::<BytesMut>::new(), true);
         while is_open || !waiting.is_empty() {
             let (room, piece) = tokio::select! {
                 biased;
-                room = reader.reserve(), if !waiting.is_empty() => (room?, std::mem::take(&mut waiting).freeze()),
+                room = reader.reserve(), if !waiting.is_empty() => (room?, waiting.pop_front().unwrap_or_default().freeze()),
                 data = self.stream.data(), if is_open => {
                     is_open = data.is_some();
                     let data = data.transpose()?.unwrap_or_default();
                     let Some(room) = reader.try_reserve().ok().filter(|_| waiting.is_empty() && !data.is_empty()) else {
-                        waiting.extend_from_slice(&data);
+                        join(&mut waiting, &data);
                         continue;
                     };
                     (room, data)
@@ -166,6 +168,15 @@ impl Receiver {
             gathered.extend_from_slice(&piece);
         }
         Ok(gathered.freeze())
+    }
+}
+
+/// Keeps the pieces small, since one that has been passed on no longer counts against the window.
+fn join(waiting: &mut VecDeque<BytesMut>, data: &[u8]) {
+    match waiting.back_mut() {
+        Some(last) if last.len() + data.len() <= PIECE_BYTES => last.extend_from_slice(data),
+        _ if data.is_empty() => {}
+        _ => waiting.push_back(data.into()),
     }
 }
 

@@ -20,7 +20,7 @@ use crate::network::host::Host;
 use crate::network::netlink::{Encoded, Netlink, attribute, message, messages, value_of};
 use crate::network::nftables::{self as nft, ACK, SYN};
 use crate::network::rule::{Clause, Rule};
-use crate::network::{interfaces, internal, visitor};
+use crate::network::{buffers, interfaces, internal, visitor};
 
 const BACKLOG: i32 = 4096;
 /// The host pays for what waits at the relay's end of a connection. The loopback is fast with little.
@@ -61,6 +61,7 @@ impl Capture {
         ipv6_routes.into_iter().try_for_each(|to| interfaces::add_route(to, libc::RTN_LOCAL))?;
         visitor::add_routes()?;
         allow_low_ports_and_ping();
+        buffers::limit_unsent_of_network().ok();
         let families = own.iter().map(|ip| Family::open(*ip)).collect::<io::Result<_>>()?;
         let install_for = |rule: &Rule| install(rules(own, &of_hosts_loopback, rule));
         let without_localhost = |_| {
