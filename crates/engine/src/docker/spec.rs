@@ -10,7 +10,7 @@ use super::flavour::Flavour;
 use super::labels::{Owner, cluster_labels};
 use crate::cpu_weight::cpu_shares;
 use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
-use crate::network::siblings;
+use crate::network::{buffers, siblings};
 use crate::{ACTION_USER, ContainerSpec, Runtime};
 
 /// The runtime's path in Embermesh images.
@@ -118,6 +118,7 @@ pub(super) fn warden_body(
     network: Option<String>,
 ) -> ContainerCreateBody {
     let (binds, mounts) = socket_folder_mount(folder.path(), flavour, Access::Writable);
+    let makes_network = network.as_ref().is_none_or(|network| !network.starts_with("container:"));
     ContainerCreateBody {
         image: Some(image),
         labels: Some(cluster_labels(&config.cluster)),
@@ -132,6 +133,8 @@ pub(super) fn warden_body(
             memory: Some(HELPER_MEMORY_BYTES),
             binds,
             mounts,
+            sysctls: makes_network
+                .then(|| [(buffers::UNSENT_SYSCTL.to_owned(), buffers::UNSENT_BYTES.to_string())].into()),
             cap_drop: Some(vec!["ALL".to_owned()]),
             // It gives these up once the firewall stands, and it has opened its `/etc/hosts`.
             cap_add: Some(["DAC_OVERRIDE", "NET_ADMIN", "SETGID", "SETUID"].map(str::to_owned).into()),
