@@ -178,7 +178,8 @@ impl Container {
     }
 
     pub(super) async fn stop(self: &Arc<Self>, may_thaw: bool) {
-        let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
+        let has_program = !self.is_one_off && self.control().is_some();
+        let Some(server) = self.server.as_ref().filter(|_| has_program) else { return };
         server.close_idle();
         let runs = match may_thaw {
             true => self.clone().with_control(|control| Ok(control.release()?)).await.is_ok(),

@@ -241,7 +241,7 @@ impl Server {
         }
     }
 
-    pub(crate) fn was_ready(&self) -> bool {
+    fn was_ready(&self) -> bool {
         self.address.initialized()
     }
 

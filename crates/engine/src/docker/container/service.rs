@@ -143,7 +143,7 @@ impl Container {
     }
 
     pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {
-        let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
+        let Some(server) = self.server.as_ref().filter(|_| !self.is_one_off) else { return };
         if (self.wants_pause() || self.account.used.is_stalled()) && !may_thaw {
             if !self.ended.initialized() {
                 server.tell_of_hard_stop(HardStop::Frozen);
