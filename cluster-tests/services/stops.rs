@@ -1,7 +1,7 @@
 //! A server gets the time that it needs to stop, and its log tells of a kill.
 
 use super::{SERVER, Site};
-use crate::support::{Plan, expect_words};
+use crate::support::{Plan, expect_words, until};
 
 /// At SIGTERM the server ends at once. A daemon beside it then needs `SECONDS` to add a byte to the count.
 pub(super) const SAVES: &str = "import os, signal, time
@@ -81,4 +81,22 @@ fn a_program_gets_the_signal_also_behind_shells_and_its_child_finishes_its_job()
         let count = format!("embermesh exec {name} -- sh -c 'cat $EMBERMESH_VOLUME/count'");
         assert_eq!(site.user.types(0, &count), "x", "{run}");
     }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_start_with_a_wrong_secret_gets_its_sigterm_as_soon_as_that_is_corrected() {
+    let site = Site::start(Plan::nodes(1));
+    let hangs = "if os.environ['GREETING'] == 'wrong':\n    print('it hangs')\n    time.sleep(3600)\n";
+    site.user.saves("web/server.py", &(SAVES.replace("SECONDS", "0.2") + hangs + SERVER));
+    let set = |value: &str| site.user.types(0, &format!("printf {value} | embermesh secret set GREETING"));
+    set("first");
+    site.deploy("--volume --min-warm 1 --secret GREETING");
+    set("wrong");
+    until("the start hangs", || site.user.types(0, "embermesh action logs web").contains("it hangs"));
+    set("right");
+    // Each of the two earlier containers has added a byte at its end.
+    assert_eq!(site.about(1, "/count"), 3);
+    let log = site.user.types(0, "embermesh action logs web");
+    assert_eq!(log.matches("one of its secrets has changed").count(), 2, "{log}");
 }

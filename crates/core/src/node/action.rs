@@ -197,7 +197,11 @@ impl Actions {
         self.get(name).map_or(0, |action| {
             action.queue.len()
                 + action.waiting.len()
-                + usize::from(action.trial == Some(Trial::Open) && !action.deleted && action.containers.is_empty())
+                + usize::from(
+                    matches!(action.trial, Some(Trial::Releasing | Trial::Open))
+                        && !action.deleted
+                        && action.containers.is_empty(),
+                )
         })
     }
 

@@ -7,6 +7,7 @@
 //! | `adopt` | containers that survived from an earlier epoch |
 //! | `cells` | containers that are started ahead of their code |
 //! | `bundles` | starts that wait for large code |
+//! | `stale_starts` | starts that are out of date |
 //! | `permits` | own containers within the limits of the whole mesh |
 //! | `claims` | starts and resumes that wait for memory or the engine |
 //! | `planning` | the outlook of each claim |
@@ -30,5 +31,6 @@ mod planning;
 mod protection;
 mod reclaim;
 pub(super) mod sleep;
+mod stale_starts;
 mod starts;
 mod turns;

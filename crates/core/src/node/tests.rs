@@ -45,6 +45,7 @@ mod sequences;
 mod shares;
 mod sleep;
 mod slow_starts;
+mod stale_starts;
 mod starts;
 mod streams;
 mod successors;

@@ -44,6 +44,9 @@ impl Containers {
                 Ok(outcome) => return containers.context.step(outcome),
                 Err(failure) => failure,
             };
+            if !containers.awaits_start(container) {
+                return;
+            }
             let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
             containers.table.note_end(container, format!("it did not start: {error}"));
@@ -69,6 +72,11 @@ impl Containers {
             containers.context.step(Input::ContainerFailed { container, failure });
             containers.trials.take_failure(&action, container);
         });
+    }
+
+    /// False once the core has ended a start that is out of date. Its failure is no crash then.
+    fn awaits_start(&self, container: u64) -> bool {
+        self.context.driver().look(|core| core.inventory().awaits_start(container))
     }
 
     /// Code that failed to load is not at fault if the host's interpreter does not start without it either.
@@ -147,6 +155,9 @@ impl Containers {
             return Err(given_up());
         }
         self.context.step(Input::ContainerCreated { container });
+        if !self.awaits_start(container) {
+            return Err(given_up());
+        }
         self.allowances.report_held(container);
         let began = Instant::now();
         let unpacked = match (bundle, &archive) {

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 
 use crate::config::Config;
-use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Actions;
@@ -122,10 +121,6 @@ impl Node {
         action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), lacks_permit, exit_by });
         for number in Vec::from_iter(action.containers.iter().copied()) {
             self.note_end_cause(number, cause);
-            // This may be the start that hangs, and that the update mends.
-            if cause == EndCause::Outdated && self.pool[number].state() == Lifecycle::Initializing {
-                self.fail_container(number);
-            }
         }
         self.revoke_all(name, |_| true);
         self.recount(name);

@@ -31,6 +31,8 @@ const COPY_BYTES_PER_US: u64 = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::node) enum Trial {
+    /// Its release command has yet to end.
+    Releasing,
     Open,
     /// The trial's container has started, and is not replaced.
     Passed,
@@ -50,7 +52,8 @@ impl Node {
         self.trials.begin(trial.clone(), self.env.cfg.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
         self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
-        self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
+        let stage = if release_us.is_some() { Trial::Releasing } else { Trial::Open };
+        self.actions.change(&trial, |action| action.trial = Some(stage));
         self.share_out_warmth(&trial);
         if containers > 1 && release_us.is_none() {
             self.want_containers(&trial, containers);
@@ -61,6 +64,7 @@ impl Node {
         let Some(trial) = self.pool.get(number).map(|container| container.action.clone()) else { return };
         self.note_end_cause(number, EndCause::Released);
         if self.moved(number, Lifecycle::Failed) {
+            self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
             self.begin_removal(number);
             self.want_containers(&trial, containers);
         }
@@ -203,9 +207,11 @@ fn keeps_trial(spec: &ActionSpec) -> bool {
 }
 
 impl Action {
-    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
-    pub(in crate::node) fn awaits_release(&self, pool: &ContainerPool) -> bool {
-        self.spec.constraints.release_us.is_some() && pool.of(&self.containers).any(|(_, c)| c.is_ending())
+    /// Whether a trial waits for a container to go, since it hands its volume and its permit from one to the next.
+    pub(in crate::node) fn awaits_own_exit(&self, pool: &ContainerPool) -> bool {
+        let has_release = self.spec.constraints.release_us.is_some();
+        let is_awaited = |it: &Container| it.has_given_way() || (has_release && it.is_ending());
+        self.trial.is_some() && pool.of(&self.containers).any(|(_, container)| is_awaited(container))
     }
 }
 

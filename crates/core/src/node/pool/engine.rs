@@ -9,6 +9,7 @@ use crate::node::action::Actions;
 use crate::node::deployments::trials::Trial;
 use crate::node::leases::owner::ALL_SLOTS;
 use crate::node::membership::drain::Drain;
+use crate::node::pool::stale_starts::ends_while_loading;
 use crate::node::services::healing::is_not_worth_pausing;
 use crate::node::services::revivals::Revival;
 use crate::node::{Node, Timer};
@@ -30,8 +31,12 @@ impl Node {
         self.moved(number, Lifecycle::Initializing);
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
-            self.fail_container(number);
-        } else if self.memory().is_overfilled() {
+            return self.fail_container(number);
+        }
+        if action.is_some_and(|action| self.is_outdated(number) || self.drains(&action.spec.action)) {
+            self.retire_or_keep(number);
+        }
+        if self.memory().is_overfilled() {
             self.review_protection();
         }
     }
@@ -76,15 +81,15 @@ impl Node {
     }
 
     pub(in crate::node) fn handle_failed(&mut self, number: u64, failure: StartFailure) {
-        let Some(container) = self.pool.get(number) else { return };
+        let Some(container) = self.pool.get(number).filter(|container| !container.has_given_way()) else { return };
         let name = container.action.clone();
-        let revision = container.revision.clone();
+        let is_stale = self.is_outdated(number);
         self.fail_container(number);
         self.fail_trial(&name, number, failure);
         let has_other_host =
             self.actions.get(&name).is_some_and(|action| self.hosts().starters(action).next().is_some());
         let Some(action) = self.actions.get_mut(&name) else { return };
-        if action.spec.revision != revision || action.switch.is_some() || failure == StartFailure::Busy {
+        if is_stale || action.switch.is_some() || failure == StartFailure::Busy {
             // The next start has its turn like any other.
             return self.touch(&name);
         }
@@ -276,8 +281,14 @@ impl Node {
     }
 
     /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
-    /// when its last lease and run have ended.
+    /// when its last lease and run have ended. One that still loads may give way at once.
     pub(in crate::node) fn retire(&mut self, number: u64) {
+        if self.pool.get(number).is_some_and(|container| ends_while_loading(container, &self.actions, &self.drain))
+            && let Some(container) = self.pool.get_mut(number)
+        {
+            container.ending.is_revoked = true;
+            return self.fail_container(number);
+        }
         // The others are looked at again when their engine call ends.
         let is_at_rest = |it: &&Container| matches!(it.state(), Lifecycle::Warm | Lifecycle::Paused);
         let Some(name) = self.pool.get(number).filter(is_at_rest).map(|it| it.action.clone()) else { return };

@@ -33,10 +33,9 @@ fn what_waits_runs_in_the_newer_revision_which_does_not_wait_for_a_start_of_the_
     let (mut rig, spec, old) = Rig::new().with_start(spec(1));
     rig.created(old);
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
+    assert!(removes(&out, old), "{out:?}");
     let [(new, 2)] = starts_of(&out)[..] else { panic!("{out:?}") };
     assert_eq!(ran(&rig.comes_up(new)).map(|(id, _)| id), Some(ActivationId(1)));
-    let out = rig.ready(old);
-    assert!(removes(&out, old), "{out:?}");
 }
 
 /// Whoever makes the containers finds a newer one known, and tells of it before the start fails.
@@ -131,7 +130,7 @@ fn a_deletion_older_than_the_action_changes_nothing() {
 fn a_container_that_comes_up_after_its_action_was_deleted_goes_at_once() {
     let (mut rig, spec, container) = Rig::new().with_start(spec(1));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
-    assert!(removes(&rig.comes_up(container), container));
+    assert!(removes(&rig.step(Input::ContainerCreated { container }), container));
 }
 
 #[test]

@@ -73,7 +73,8 @@ fn a_changed_secret_retires_a_container_that_is_still_starting_and_its_call_gets
         namespace: namespace.to_owned(),
         secret: secret.to_owned(),
     };
-    let out = [rig.step(changed(spec.action.namespace(), "A")), rig.comes_up(container), rig.pass(SECOND)].concat();
+    let inputs = [changed(spec.action.namespace(), "A"), Input::ContainerCreated { container }];
+    let out = [inputs.map(|input| rig.step(input)).concat(), rig.pass(SECOND)].concat();
     assert!(removes(&out, container) && ran(&out).is_none(), "{out:?}");
     rig.step(changed("other", "A"));
     rig.step(changed(spec.action.namespace(), "B"));

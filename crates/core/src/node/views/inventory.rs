@@ -139,6 +139,11 @@ impl<'n> Inventory<'n> {
         self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Paused)
     }
 
+    /// Whether it still matters how the start of this container ends.
+    pub fn awaits_start(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| !container.has_given_way())
+    }
+
     /// Containers that stay for the next life of this node: nothing runs in them.
     pub fn handed_over(&self) -> Vec<u64> {
         let kept = self.pool.iter().filter(|(_, container)| self.drain.is_handed_over(container));

@@ -47,7 +47,7 @@ impl Starts<'_> {
         let rests = rests || stuck.count() >= MOST_STUCK;
         !rests
             && !self.actions.awaits_switch(action)
-            && !action.awaits_release(self.pool)
+            && !action.awaits_own_exit(self.pool)
             && !self.copies.has_local_data(action)
             && self.hosts.belongs_here(&action.spec)
             && !self.drain.drains(name, self.backlog, self.copies)
