@@ -3,6 +3,8 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use nix::sys::signal::Signal;
+
 use super::{DEPLOY, Site};
 use crate::support::{Background, Plan, expect_words, until};
 
@@ -94,4 +96,26 @@ fn a_deployment_that_loses_its_node_or_is_overtaken_says_that_its_release_comman
     site.mesh.agent(2).kill_and_restart();
     assert!(!deploy.wait().unwrap().success());
     expect_words(&site.user.types(0, "cat said"), &["has no verdict", "release command may have run"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_reload_of_the_node_that_leads_or_runs_a_release_waits_for_its_deployment() {
+    let site = Site::start(Plan::nodes(2));
+    let gate = site.user.home.join("gate").display().to_string();
+    let release = format!("echo waiting; until test -e {gate}; do sleep 0.1; done");
+    let line = format!("exec {DEPLOY} --require node=n2 --release '{release}' > said 2>&1");
+    let mut deploy = site.user.shell(&line).spawn().unwrap();
+    until("the command runs", || site.user.types(0, "cat said || true").contains("release: waiting"));
+    let epochs = [1, 2].map(|node| (node, site.mesh[node].status()["epoch"].take()));
+    for (node, _) in &epochs {
+        site.mesh[*node].signal(Signal::SIGUSR2);
+        until("the reload waits", || site.mesh[*node].log().contains("the restart waits for a deployment"));
+    }
+    site.user.saves("gate", "");
+    assert!(deploy.wait().unwrap().success(), "{}", site.user.types(0, "cat said"));
+    for (node, epoch) in &epochs {
+        site.mesh[*node].await_agent_after(epoch);
+    }
+    site.about(2, "/");
 }

@@ -202,7 +202,7 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports:
             successor = Some(Box::new(program_at(env::current_exe().ok(), &signals)));
             None
         }
-        () = restart::is_due(restarts, scope.as_deref(), &first, args) => {
+        () = restart::is_due(&node, restarts, scope.as_deref(), &first, args) => {
             return Ok(restart::carry_out(&node, signals, is_restarted_by_systemd).await);
         }
         () = service::watchdog(node.clone()) => None,

@@ -4,6 +4,7 @@ use std::env;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::ensure;
 use embermesh_engine::ScopeUnit;
@@ -12,6 +13,7 @@ use embermesh_node::config::NodeConfig;
 use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
 use super::{End, check_addresses, program_at};
 use crate::agent::settings::{self, Settings, Written};
@@ -23,6 +25,8 @@ use crate::commands::output::with_causes;
 pub(super) const SIGNAL: SignalKind = SignalKind::user_defined2();
 /// Tells the next agent.
 const VARIABLE: &str = "_EMBERMESH_RESTARTED";
+/// Well within the time that systemd grants each time.
+const ASK_FOR_TIME_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Restarted {
@@ -36,9 +40,15 @@ pub(super) fn restarted() -> Option<Restarted> {
 }
 
 /// Waits for a signal, or for the end of the scope, without which no container can start.
-pub(super) async fn is_due(signals: Signal, scope: Option<&ScopeUnit>, running: &NodeConfig, args: &AgentArgs) {
+pub(super) async fn is_due(
+    node: &Node,
+    signals: Signal,
+    scope: Option<&ScopeUnit>,
+    running: &NodeConfig,
+    args: &AgentArgs,
+) {
     tokio::select! {
-        () = is_signalled(signals, running, args) => {}
+        () = is_signalled(node, signals, running, args) => {}
         Some(Ok(())) = OptionFuture::from(scope.map(ScopeUnit::ended)) => {
             tracing::warn!("the scope of this node's containers has been stopped");
         }
@@ -46,9 +56,13 @@ pub(super) async fn is_due(signals: Signal, scope: Option<&ScopeUnit>, running: 
 }
 
 /// Waits for a signal that finds settings with which the next agent can start.
-async fn is_signalled(mut signals: Signal, running: &NodeConfig, args: &AgentArgs) {
+async fn is_signalled(node: &Node, mut signals: Signal, running: &NodeConfig, args: &AgentArgs) {
     loop {
         signals.recv().await;
+        // The settings may change during the wait.
+        if check_settings(running, args).is_ok() {
+            node.await_releases().await;
+        }
         match check_settings(running, args) {
             Ok(()) => return,
             Err(error) => tracing::error!("the agent does not restart: {}", with_causes(&error)),
@@ -67,9 +81,22 @@ pub(super) async fn is_asked_by_systemd(scope: Option<Arc<ScopeUnit>>, running: 
 /// Ends the node for an agent that systemd starts next.
 pub(super) async fn hand_over(node: &Node, signals: &mut StopSignals) {
     tracing::info!("systemd restarts the node, which keeps its containers");
-    service::stopping(node.longest_stop_timeout());
+    let restart = async {
+        let ask_for_time = async {
+            loop {
+                service::stopping(node.longest_stop_timeout());
+                sleep(ASK_FOR_TIME_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = node.await_releases() => {}
+            () = ask_for_time => {}
+        }
+        service::stopping(node.longest_stop_timeout());
+        node.shutdown_for_restart().await;
+    };
     tokio::select! {
-        () = node.shutdown_for_restart() => {}
+        () = restart => {}
         () = signals.second() => tracing::warn!("ended at once"),
     }
 }

@@ -175,12 +175,23 @@ impl Trials {
     /// Whether a new revision of the service is on trial here, or waits for its publication.
     pub(crate) fn is_deploying(&self, service: &ActionId) -> bool {
         let is_its = |entry: &Action| entry.namespace == service.namespace() && entry.name == service.name();
-        let published = self.actions.registry().get_any(service.namespace(), service.name());
-        let published = published.as_ref().and_then(Action::of).map(|action| Revision::from(&action.revision));
-        // The core holds a trial for a while after its publication.
-        let is_over =
-            |trial: &Trial| trial.verdict.is_none() && Some(Revision::from(&trial.entry.revision)) <= published;
-        self.by_id.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
+        self.has_unpublished(|trial| trial.one_off.is_none() && is_its(&trial.entry))
+    }
+
+    /// The same for any revision that has a release command here.
+    pub(crate) fn is_deploying_with_release(&self) -> bool {
+        self.has_unpublished(|trial| trial.release.is_some())
+    }
+
+    /// The core holds a trial for a while after its publication.
+    fn has_unpublished(&self, which: impl Fn(&Trial) -> bool) -> bool {
+        let state = |trial: &Trial| (trial.entry.clone(), trial.verdict.is_some());
+        let trials = Vec::from_iter(self.by_id.lock().values().filter(|trial| which(trial)).map(state));
+        trials.iter().any(|(entry, is_open)| {
+            let published = self.actions.registry().get_any(&entry.namespace, &entry.name);
+            let published = published.as_ref().and_then(Action::of).map(|action| Revision::from(&action.revision));
+            *is_open || published < Some(Revision::from(&entry.revision))
+        })
     }
 
     pub(crate) fn note_passed(&self, trial: &ActionId) {

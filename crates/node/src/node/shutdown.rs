@@ -5,6 +5,7 @@ use std::time::Duration;
 use embermesh_core::Input;
 use embermesh_engine::Adoption;
 use futures::future::BoxFuture;
+use tokio::time::{Instant, sleep};
 
 use super::{Node, Parts};
 use crate::context::Leaving;
@@ -14,6 +15,9 @@ use crate::peers::{known_peers, roster};
 const IMAGE_REMOVAL: Duration = Duration::from_secs(30);
 /// How long the journal and the records may each take to finish writing.
 const LAST_WRITES: Duration = Duration::from_secs(10);
+/// A release command may have an hour. Each deployment has a deadline of its own, so this bounds only a series of them.
+const RELEASES_TIMEOUT: Duration = Duration::from_mins(70);
+const RELEASES_POLL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Waits until the node has to shut down, because of `leave` or a newer agent with the same id.
@@ -27,7 +31,19 @@ impl Node {
         Box::pin(self.0.stop(false))
     }
 
-    /// The same, for a next incarnation that follows at once. That gets all containers that the engine can adopt.
+    /// Comes before a restart, which would cut a migration off, or leave it without its code. The node serves meanwhile.
+    pub async fn await_releases(&self) {
+        if !self.0.operations.has_releases() {
+            return;
+        }
+        tracing::info!("the restart waits for a deployment with a release command");
+        let deadline = Instant::now() + RELEASES_TIMEOUT;
+        while self.0.operations.has_releases() && Instant::now() < deadline {
+            sleep(RELEASES_POLL).await;
+        }
+    }
+
+    /// Like [`Node::shutdown`], for a next incarnation that follows at once. That gets all containers that the engine can adopt.
     pub fn shutdown_for_restart(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.0.stop(true))
     }

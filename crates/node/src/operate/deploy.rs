@@ -109,6 +109,11 @@ impl Operations {
         self.releases.0.lock().contains(service) || self.containers.trials.runs_release(service)
     }
 
+    /// Whether this node leads or tries a deployment that has a release command.
+    pub(crate) fn has_releases(&self) -> bool {
+        self.containers.trials.is_deploying_with_release() || !self.releases.0.lock().is_empty()
+    }
+
     /// A node that does not answer now refuses the start later, if it has to.
     async fn prepare_volume(self: &Arc<Self>, entry: &Action, forced: Option<&String>) -> Result<(), ActionError> {
         let Some((place, size_mb)) = entry.volume().and_then(|it| Some((it.place?, it.size_mb))) else { return Ok(()) };
