@@ -75,6 +75,19 @@ fn a_procfile_gives_the_command_until_an_option_does() {
 
 #[test]
 #[ignore = "needs Python"]
+fn the_lines_of_a_procfile_may_be_written_for_bash() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/setup.sh", "MODULE=(http.server)");
+    user.saves(
+        "f/Procfile",
+        "web: source setup.sh && python3 -m $MODULE $PORT\nrelease: source setup.sh && echo $MODULE",
+    );
+    expect_words(&user.types(0, "embermesh deploy f"), &["release: http.server", "created"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn the_apps_file_is_packed_only_if_it_is_asked_for() {
     let mesh = Mesh::of(1);
     let user = User::of(&mesh);
