@@ -106,4 +106,9 @@ fn images_and_folders_reach_each_others_tcp_services_and_an_image_runs_its_relea
     let said = user.types(0, &format!("embermesh deploy jobs {of_image} --release '{release}'"));
     assert_eq!(said.matches("247.").count(), 1, "{said}");
     expect_words(&said, &["release: 247."]);
+    assert!(!said.contains("does not get"), "{said}");
+    let release = r#"python3 -c "open(\"/site.css\", \"w\")""#;
+    let said = user
+        .types(0, &format!("embermesh deploy site {of_image} --tcp --port 7000 --volume /data --release '{release}'"));
+    expect_words(&said, &["the server does not get `/site.css`, which"]);
 }

@@ -30,6 +30,17 @@ fn a_release_command_runs_once_for_each_deployment_with_the_new_variables_and_th
 
 #[test]
 #[ignore = "needs Python"]
+fn a_deployment_names_the_files_that_end_with_the_container_of_its_release_command() {
+    let site = Site::start(Plan::nodes(1));
+    let harmless = "touch $EMBERMESH_VOLUME/schema $TMPDIR/scratch migration.log; python3 -m compileall -q .";
+    let said = site.deploy(&format!("--volume --release '{harmless}'"));
+    assert!(!said.contains("does not get"), "{said}");
+    let said = site.deploy("--release 'mkdir static; touch static/a.css; cp -p server.py static'");
+    expect_words(&said, &["the server does not get `static/a.css`, `static/server.py`, which"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn after_a_release_that_fails_or_whose_server_fails_the_old_version_has_its_volume_as_it_was() {
     let site = Site::start(Plan::nodes(2));
     site.deploy(&format!("{MIGRATE} --env VERSION=1"));

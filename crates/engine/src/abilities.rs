@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use embermesh_core::node::PageOut;
@@ -127,6 +128,10 @@ pub trait Files: Send + Sync {
     /// Some of the databases that a service has written. An image's have whole paths, and a command's those that
     /// [`Self::copy_to_volume`] gives them. `Unknown`, `Died` and `Refused` mean that the container does not serve.
     async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError>;
+
+    /// Some of the files that the command of a one-off container has written outside its volume, without logs and caches. It
+    /// has begun after `since`, and may have ended. The paths are like those of [`Self::databases`].
+    async fn written_since(&self, id: &str, since: SystemTime) -> Result<Vec<PathBuf>, EngineError>;
 
     /// Replaces the files of a volume that no container has: with what an image's container has at its paths, or with what a
     /// command has written. The service is frozen meanwhile. It may have been stopped, but not removed. Returns

@@ -7,7 +7,7 @@ mod portions;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -280,6 +280,10 @@ impl Files for BothEngines {
 
     async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
         self.owner_of(id).databases(id).await
+    }
+
+    async fn written_since(&self, id: &str, since: SystemTime) -> Result<Vec<PathBuf>, EngineError> {
+        self.owner_of(id).written_since(id, since).await
     }
 
     async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {

@@ -8,6 +8,7 @@ use std::io::{self, Read as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
 use embermesh_host::remove_tree::remove_tree;
@@ -15,8 +16,8 @@ use nix::unistd::syncfs;
 
 pub use crate::folder::has_room;
 
-/// How many databases of one container are named.
-pub(crate) const MOST_DATABASES: usize = 16;
+/// How many files of one container are named.
+pub(crate) const MOST_NAMED: usize = 16;
 /// Bounds the open folders of a walk.
 const MAX_DEPTH: usize = 64;
 /// Of SQLite, DuckDB, H2, Bolt, LMDB, Redis, LevelDB, RocksDB, MySQL, MongoDB, Firebird and NeDB.
@@ -44,6 +45,8 @@ const NO_DATA_WORDS: [&str; 7] = ["cache", "caches", "nssdb", "celerybeat", "pup
 const METRIC_KINDS: [&str; 4] = ["counter", "gauge", "histogram", "summary"];
 /// Python makes these again.
 const BYTECODE: &str = "__pycache__";
+/// Nobody misses what is in such a folder, or has such an ending.
+const BY_PRODUCTS: [&str; 7] = ["log", "logs", "tmp", "pid", "pyc", BYTECODE, ".npm"];
 /// Programs expect these folders to be empty after a reboot, or the engine mounts them itself.
 const SCRATCH: [&str; 6] = ["/tmp", "/run", "/var/run", "/dev", "/proc", "/sys"];
 
@@ -75,7 +78,7 @@ impl Tree {
                 && is_written(about)
                 && about.len() > 0
                 && !path.iter().any(holds_no_data)
-                && found.len() < MOST_DATABASES
+                && found.len() < MOST_NAMED
                 && (has_database_name(path) || has_signature(file))
             {
                 found.push(path.to_owned());
@@ -96,6 +99,25 @@ impl Tree {
             Ok(())
         })?;
         Ok(has_any)
+    }
+
+    /// Some of the files that were made or changed after that time, and that [`may_be_missed`].
+    pub(crate) fn written_since(&self, since: SystemTime) -> io::Result<Vec<PathBuf>> {
+        // A copy may keep the time of its original.
+        let is_new = |file: &Metadata| [file.created(), file.modified()].into_iter().flatten().any(|at| at > since);
+        let mut found = Vec::new();
+        self.walk_with(&is_new, &mut |entry| {
+            if let Entry::File { path, about, .. } = entry
+                && is_new(about)
+                && may_be_missed(path)
+                && found.len() < MOST_NAMED
+            {
+                found.push(path.to_owned());
+            }
+            Ok(())
+        })?;
+        found.sort();
+        Ok(found)
     }
 
     /// Copies what the program has written, with the empty folders that a database may need.
@@ -124,8 +146,16 @@ impl Tree {
     }
 
     fn walk(&self, visit: &mut dyn FnMut(Entry<'_>) -> io::Result<()>) -> io::Result<()> {
+        self.walk_with(&is_written, visit)
+    }
+
+    fn walk_with(
+        &self,
+        is_written: &dyn Fn(&Metadata) -> bool,
+        visit: &mut dyn FnMut(Entry<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         match open(&self.top, libc::O_DIRECTORY) {
-            Ok(top) => walk(&top, &self.shown, self.except, 0, visit),
+            Ok(top) => walk(&top, &self.shown, self.except, 0, is_written, visit),
             Err(error) if has_vanished(&error) => Ok(()),
             Err(error) => Err(error),
         }
@@ -135,6 +165,12 @@ impl Tree {
 /// For a file that the program has written.
 pub(crate) fn is_named_as_data(path: &Path) -> bool {
     has_database_name(path) && !path.iter().any(holds_no_data)
+}
+
+/// Whether a file is more than a log, a cache or scratch.
+pub(crate) fn may_be_missed(path: &Path) -> bool {
+    let is_by_product = |part: &OsStr| BY_PRODUCTS.iter().any(|it| *it == part);
+    !is_scratch(path) && !path.iter().any(holds_no_data) && !path.iter().chain(path.extension()).any(is_by_product)
 }
 
 /// Removes all files of a volume's folder.
@@ -176,6 +212,7 @@ fn walk(
     path: &Path,
     except: Option<&str>,
     depth: usize,
+    is_written: &dyn Fn(&Metadata) -> bool,
     visit: &mut dyn FnMut(Entry<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut entries = fs::read_dir(format!("/proc/self/fd/{}", folder.as_raw_fd()))?.peekable();
@@ -201,7 +238,7 @@ fn walk(
         let about = file.metadata()?;
         let path = &path.join(name);
         if about.is_dir() {
-            walk(&file, path, None, depth + 1, visit)?;
+            walk(&file, path, None, depth + 1, is_written, visit)?;
         } else if about.is_file() {
             visit(Entry::File { path, about: &about, file })?;
         }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use async_trait::async_trait;
@@ -432,6 +432,10 @@ impl Files for DockerEngine {
 
     async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
         self.shared.table.get(id)?.databases(&self.shared).await
+    }
+
+    async fn written_since(&self, id: &str, since: SystemTime) -> Result<Vec<PathBuf>, EngineError> {
+        self.shared.table.get(id)?.written_since(&self.shared, since).await
     }
 
     async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -531,6 +531,10 @@ impl Files for ProcessEngine {
 
     async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
         self.shared.table.get(id)?.databases().await
+    }
+
+    async fn written_since(&self, id: &str, since: SystemTime) -> Result<Vec<PathBuf>, EngineError> {
+        self.shared.table.get(id)?.written_since(since).await
     }
 
     async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {

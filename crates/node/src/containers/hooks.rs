@@ -1,7 +1,7 @@
 //! The commands that a service's start runs in its container: a release command, and a TCP service's `--ready`.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use embermesh_core::input::StartFailure;
 use embermesh_engine::Engine;
@@ -9,9 +9,10 @@ use embermesh_engine::logs::{LineParser, LogSink, Stream};
 use embermesh_engine::service::NOT_READY;
 use embermesh_http::exec::{Command, Frame, PING_EVERY};
 use embermesh_types::service::{RELEASE_PREFIX, Service};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::LocalContainer;
+use super::local_data::{SEARCH_TIMEOUT, shown};
 use super::start::Failure;
 
 /// Within these bounds, the pause between two tries is a tenth of the time that they have taken.
@@ -19,6 +20,8 @@ const LEAST_PAUSE: Duration = Duration::from_millis(20);
 const MOST_PAUSE: Duration = Duration::from_secs(1);
 /// How long a start is silent about a command that fails.
 const SILENCE: Duration = Duration::from_secs(3);
+/// The times of files lag behind the clock by up to a tick of the kernel, which is at most half of this.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
 
 /// Runs commands in one container while it starts.
 pub(super) struct StartCommands<'a> {
@@ -41,9 +44,14 @@ impl StartCommands<'_> {
         let patience = local.entry.service().and_then(|service| service.release_patience_ms());
         let patience = Duration::from_millis(patience.unwrap_or_default());
         let prefixed = Prefixed(logs);
+        let began = SystemTime::now();
+        sleep(FILE_CLOCK_LAG).await;
         let how = tokio::select! {
             status = self.run_to_end(command, Some(&prefixed)) => match status {
-                Ok(0) => return Ok(()),
+                Ok(0) => {
+                    self.warn_of_lost_files(began, &prefixed).await;
+                    return Ok(());
+                }
                 Ok(status) => format!("ended with status {status}"),
                 Err(error) => format!("was cut off: {}", local.end.get().cloned().unwrap_or(error.to_string())),
             },
@@ -82,6 +90,21 @@ impl StartCommands<'_> {
             },
         };
         Err((StartFailure::Init, format!("Initialization has failed: {why}: {obstacle}")))
+    }
+
+    /// The server starts in another container, so it gets nothing of what the release command has written outside the volume.
+    async fn warn_of_lost_files(&self, since: SystemTime, logs: &dyn LogSink) {
+        let Some(files) = self.engine.files() else { return };
+        let Ok(Ok(paths)) = timeout(SEARCH_TIMEOUT, files.written_since(&self.local.id, since)).await else { return };
+        if paths.is_empty() {
+            return;
+        }
+        let paths = shown(&Vec::from_iter(paths.iter().map(|path| path.display().to_string())));
+        let text = format!(
+            "embermesh: warning: the server does not get {paths}, which the release command has written outside a volume: \
+             make such files before `deploy`, or at the beginning of --run, or write them to a --volume"
+        );
+        logs.line(Stream::Stderr, None, &text);
     }
 
     /// Returns the exit status. The command gets no input.

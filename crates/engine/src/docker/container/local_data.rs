@@ -1,13 +1,14 @@
 //! What an image's container has written outside its volume: finds its databases, and copies its folders into a new volume.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bollard::body_try_stream;
-use bollard::models::{ChangeType, ContainerInspectResponse, HostConfig};
+use bollard::models::{ChangeType, ContainerInspectResponse, HostConfig, MountPoint};
 use bollard::query_parameters::{DownloadFromContainerOptionsBuilder, UploadToContainerOptionsBuilder};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::runtime::Handle;
@@ -20,11 +21,13 @@ use super::volume::{RealPaths, bind, create_unstarted, follow_links};
 use crate::EngineError;
 use crate::docker::api::Failure;
 use crate::docker::engine::Shared;
-use crate::local_data::{self, MOST_DATABASES, Tree, is_named_as_data, is_scratch};
+use crate::local_data::{self, MOST_NAMED, Tree, is_named_as_data, is_scratch, may_be_missed};
 use crate::service::VolumeSpec;
 
 /// Docker compares all of a container's files with those of its image.
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(120);
+/// Docker mounts this into a one-off container.
+const INIT_PROGRAM: &str = "docker-init";
 /// For one folder.
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -46,6 +49,31 @@ impl Container {
             None => changed_databases(engine, id).await?,
         };
         Ok([in_volumes, in_layer].concat())
+    }
+
+    /// For a one-off container, whose command is the only program that has run in it.
+    pub(in crate::docker) async fn written_since(
+        &self,
+        engine: &Shared,
+        since: SystemTime,
+    ) -> Result<Vec<PathBuf>, EngineError> {
+        let id = self.docker_id().ok_or_else(EngineError::starting)?;
+        let mounts = engine.api.inspect(id).await?.mounts.unwrap_or_default();
+        let changed = BTreeSet::from_iter(changed_paths(engine, id).await?);
+        // Docker also lists the folders around each change, and the mount points that it has made.
+        let folders = BTreeSet::from_iter(changed.iter().filter_map(|path| path.parent()));
+        let is_dockers = |path: &Path| {
+            let mut points = mounts.iter().filter_map(|mount| mount.destination.as_deref());
+            path.ends_with(INIT_PROGRAM) || points.any(|point| path == Path::new(point))
+        };
+        let files =
+            changed.iter().filter(|path| !folders.contains(path.as_path()) && !is_dockers(path) && may_be_missed(path));
+        let in_layer = Vec::from_iter(files.take(MOST_NAMED).cloned());
+        let search = move || {
+            let trees = anonymous_volumes(mounts);
+            Vec::from_iter(trees.flat_map(|tree| tree.written_since(since).unwrap_or_default()))
+        };
+        Ok([in_layer, spawn_blocking(search).await.map_err(|_| EngineError::shutting_down())?].concat())
     }
 
     pub(in crate::docker) async fn copy_to_volume(
@@ -82,9 +110,7 @@ fn writable_layer(inspected: &ContainerInspectResponse) -> Option<PathBuf> {
 
 fn in_anonymous_volumes(inspected: ContainerInspectResponse) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    // Only Docker's own volumes have a name.
-    for mount in inspected.mounts.into_iter().flatten().filter(|mount| mount.name.is_some()) {
-        let tree = Tree::new(mount.source.unwrap_or_default(), mount.destination.unwrap_or_default());
+    for tree in anonymous_volumes(inspected.mounts.unwrap_or_default()) {
         if is_scratch(&tree.shown) {
             found.extend(tree.databases().unwrap_or_default());
         } else if !tree.top.is_dir() || tree.has_written_files().unwrap_or(true) {
@@ -94,12 +120,23 @@ fn in_anonymous_volumes(inspected: ContainerInspectResponse) -> Vec<PathBuf> {
     found
 }
 
+/// Only Docker's own volumes have a name.
+fn anonymous_volumes(mounts: Vec<MountPoint>) -> impl Iterator<Item = Tree> {
+    let named = mounts.into_iter().filter(|mount| mount.name.is_some());
+    named.map(|mount| Tree::new(mount.source.unwrap_or_default(), mount.destination.unwrap_or_default()))
+}
+
 /// For an agent that can't read Docker's folder. It gets only names.
 async fn changed_databases(engine: &Shared, id: &str) -> Result<Vec<PathBuf>, Failure> {
+    let paths = changed_paths(engine, id).await?.into_iter();
+    Ok(paths.filter(|path| is_named_as_data(path)).take(MOST_NAMED).collect())
+}
+
+/// What is new or changed, compared with the image.
+async fn changed_paths(engine: &Shared, id: &str) -> Result<Vec<PathBuf>, Failure> {
     let changes = engine.api.within(CHANGES_TIMEOUT, engine.api.docker().container_changes(id)).await?;
     let present = changes.into_iter().flatten().filter(|change| change.kind != ChangeType::_2);
-    let paths = present.map(|change| PathBuf::from(change.path));
-    Ok(paths.filter(|path| is_named_as_data(path)).take(MOST_DATABASES).collect())
+    Ok(present.map(|change| PathBuf::from(change.path)).collect())
 }
 
 async fn copy_folders(

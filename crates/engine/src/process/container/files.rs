@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use nix::unistd::gethostname;
 use tokio::sync::oneshot;
@@ -16,9 +17,14 @@ use crate::service::VolumeSpec;
 
 impl Container {
     pub(in crate::process) async fn databases(self: Arc<Self>) -> Result<Vec<PathBuf>, EngineError> {
-        let search = move || self.trees().iter().map(Tree::databases).collect::<io::Result<Vec<_>>>();
-        let found = spawn_blocking(search).await.map_err(io::Error::other).flatten();
-        Ok(found.map_err(|error| EngineError::Indeterminate(error.to_string()))?.concat())
+        self.search(Tree::databases).await
+    }
+
+    pub(in crate::process) async fn written_since(
+        self: Arc<Self>,
+        since: SystemTime,
+    ) -> Result<Vec<PathBuf>, EngineError> {
+        self.search(move |tree| tree.written_since(since)).await
     }
 
     pub(in crate::process) async fn copy_to_volume(
@@ -43,6 +49,15 @@ impl Container {
         };
         let host_name = copied.flatten().and_then(|()| Ok(gethostname()?.to_string_lossy().into_owned()));
         host_name.map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
+    async fn search(
+        self: Arc<Self>,
+        find: impl Fn(&Tree) -> io::Result<Vec<PathBuf>> + Send + 'static,
+    ) -> Result<Vec<PathBuf>, EngineError> {
+        let search = move || self.trees().iter().map(find).collect::<io::Result<Vec<_>>>();
+        let found = spawn_blocking(search).await.map_err(io::Error::other).flatten();
+        Ok(found.map_err(|error| EngineError::Indeterminate(error.to_string()))?.concat())
     }
 
     /// By the paths that they get in a volume.
