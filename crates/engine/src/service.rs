@@ -3,10 +3,11 @@
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
 //! - `greeting`: asks a database whether it takes clients yet.
 //! - `arrivals`: notices bytes for a paused one.
-//! - `hurry`: tells when a start is plainly broken.
+//! - `hurry`: tells when a start is plainly broken, and `error_page` what its server says.
 //! - `pool`: the connections to it; `socket` keeps an early answer.
 
 pub(crate) mod arrivals;
+mod error_page;
 mod greeting;
 mod hurry;
 mod pool;

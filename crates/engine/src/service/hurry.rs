@@ -16,12 +16,12 @@ const WATCHED_FOR: Duration = Duration::from_secs(6);
 /// The timers of an idle program take less of the watched time.
 const LEAST_WORK: Duration = Duration::from_millis(200);
 
-/// Given for a start that visitors wait for.
+/// Given for the start of a trial.
 #[derive(Clone)]
 pub struct Hurry {
     /// The start has this time in any case.
     pub after: Duration,
-    /// It may block, and gives `None` if it can't tell.
+    /// It may block, and gives `None` if it can't tell, or if the start keeps its whole time.
     pub progress: Arc<dyn Fn() -> Option<Progress> + Send + Sync>,
 }
 
@@ -39,12 +39,10 @@ pub(super) fn is_wrong(status: StatusCode) -> bool {
 
 impl Hurry {
     pub(super) async fn finds_program_idle(&self) -> bool {
-        let before = self.progress_after(SETTLING).await;
+        let Some(before) = self.progress_after(SETTLING).await else { return false };
         let after = self.progress_after(WATCHED_FOR).await;
         // The time of a process that has ended is no longer counted.
-        before.zip(after).is_some_and(|(before, after)| {
-            before.lines == after.lines && after.computed.abs_diff(before.computed) < LEAST_WORK
-        })
+        after.is_some_and(|after| before.lines == after.lines && after.computed.abs_diff(before.computed) < LEAST_WORK)
     }
 
     async fn progress_after(&self, pause: Duration) -> Option<Progress> {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::hurry::{self, Hurry};
 use super::pool::{Connection, Pool};
-use super::{Body, NOT_READY, STOP_TIMEOUT, greeting};
+use super::{Body, NOT_READY, STOP_TIMEOUT, error_page, greeting};
 use crate::logs::{LogSink, Stream};
 use crate::network::door::Door;
 use crate::network::{buffers, internal, listeners, visitor};
@@ -381,8 +381,8 @@ impl Server {
         let mut request =
             request.body(Body::default()).map_err(|error| unanswered(format!("can't be sent: {error}")))?;
         request.headers_mut().extend(self.visitor.clone());
-        let status = match self.pool.send(connection, self.framed(request)).await {
-            Ok(response) => response.status(),
+        let (status, body) = match self.pool.send(connection, self.framed(request)).await {
+            Ok(response) => (response.status(), response.into_body()),
             // A gRPC server may reset a request that is no call.
             Err(failure) if self.settings.ready.is_none() && is_reset(failure.error()) => return Ok(()),
             Err(failure) => {
@@ -397,10 +397,12 @@ impl Server {
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
         let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
         if is_ready {
-            Ok(())
-        } else {
-            Err(Unready { why: format!("answers {status}{advice}"), is_wrong: hurry::is_wrong(status) })
+            return Ok(());
         }
+        let is_wrong = hurry::is_wrong(status);
+        let words = if is_wrong && !self.was_ready() { error_page::first_words(body).await } else { String::new() };
+        let quote = if words.is_empty() { words } else { format!(" and says \"{words}\"") };
+        Err(Unready { why: format!("answers {status}{quote}{advice}"), is_wrong })
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
