@@ -119,3 +119,16 @@ fn a_new_version_on_the_wrong_port_is_given_up_before_its_start_timeout() {
     let said = site.user.types(1, "embermesh deploy web --run 'PORT=0 python3 server.py'");
     expect_words(&said, &["does nothing to get ready", "instead of port"]);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_first_version_that_names_a_database_which_does_not_exist_soon_fails_with_that_reason() {
+    let site = Site::start(Plan::nodes(1));
+    let failing = SERVER.replace("self.head(200,", "self.head(500,");
+    site.user.saves("web/server.py", &format!("print('no database')\n{failing}"));
+    let said = site.user.types(1, &format!("{DEPLOY} --env DB_HOST=bd.internal:5432"));
+    expect_words(
+        &said,
+        &["it has printed: no database", "does nothing to get ready", "and says \"{", "DB_HOST names `bd.internal`"],
+    );
+}

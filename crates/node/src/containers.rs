@@ -27,6 +27,7 @@ mod images;
 mod loader;
 pub(crate) mod local_data;
 pub(crate) mod logbook;
+mod named_hosts;
 pub(crate) mod outcome;
 pub(crate) mod prices;
 mod processors;
@@ -131,6 +132,7 @@ pub(crate) struct LocalContainer {
     pub(crate) traffic: Arc<traffic::Traffic>,
     files: Mutex<Option<files::Measured>>,
     search: local_data::SearchState,
+    named_hosts: named_hosts::NamedHosts,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -361,6 +363,7 @@ impl Containers {
             traffic: traffic::Traffic::of(container),
             files: Mutex::default(),
             search: local_data::SearchState::default(),
+            named_hosts: named_hosts::NamedHosts::default(),
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),

@@ -61,6 +61,7 @@ impl Containers {
             if !containers.trials.has(&action) {
                 containers.start_errors.note(action.namespace(), action.name(), error, logs);
             } else if failure == StartFailure::Init {
+                let error = containers.with_wrong_host(container, error);
                 containers.trials.note_failure(
                     &action,
                     container,
@@ -131,8 +132,9 @@ impl Containers {
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
         if let Some(command) = one_off {
             self.make_one_off(container, command, &mut spec);
-        } else if self.trials.has(action) {
-            self.hurry_switch(&entry, &mut spec);
+        }
+        if trial.is_some() {
+            self.watch_trial(container, &mut spec);
         }
         Box::pin(self.search.admit_start(container)).await?;
         let id = spec.id.clone();
@@ -228,9 +230,13 @@ impl Containers {
     ) -> Result<BTreeMap<String, String>, Failure> {
         let secrets = self.actions.secrets_of(action).await;
         let secrets = secrets.map_err(|error| (StartFailure::Init, format!("Initialization has failed: {error}")))?;
-        self.get(container).ok_or_else(given_up)?.log.mask(secrets.values());
+        let local = self.get(container).ok_or_else(given_up)?;
+        local.log.mask(secrets.values());
         let mut variables = variables::of(action, self.package_of(action).await.as_deref(), volume);
-        variables.extend(secrets);
+        variables.extend(secrets.clone());
+        if action.service().is_some() {
+            local.named_hosts.note_variables(&variables, |name| secrets.contains_key(name));
+        }
         Ok(variables)
     }
 
