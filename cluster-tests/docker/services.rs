@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::engine::{DockerMesh, Image, docker};
+use super::engine::{DockerMesh, Image, docker, try_docker};
 use crate::support::user::User;
 use crate::support::{expect_words, soon, until};
 
@@ -326,6 +326,56 @@ fn the_program_behind_the_shell_of_an_image_gets_the_signal_and_its_time() {
     user.types(0, "embermesh action restart web");
     assert_eq!(get(&mesh, "/count"), 2);
     user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+/// Its `/server.py` takes a second at its stop signal, SIGINT, and adds to the count if it still has its network.
+pub(super) fn interrupted_image(name: &str) -> [Image; 3] {
+    let prelude = "import os, signal, socket, time
+def save(*_):
+    time.sleep(1)
+    socket.if_nametoindex('eth0')
+    open('/data/count', 'ab', buffering=0).write(b'x')
+    print('has saved')
+    os._exit(0)
+os.makedirs('/data', exist_ok=True)
+signal.signal(2, save)
+";
+    let program = prelude.to_owned() + include_str!("../services/server.py");
+    let python = Image::of_python_alone(name);
+    let with_server = python.after(&format!("open('/server.py', 'w').write({program:?})"));
+    [with_server.running("", &["--stop-signal=SIGINT"]), with_server, python]
+}
+
+pub(super) const BEHIND_SHELLS: &str = r#"sh -c "python3 /server.py; true"; true"#;
+
+#[test]
+#[ignore = "needs Docker, Python and root"]
+fn an_images_own_signal_gets_past_its_shells_from_the_agent_from_docker_and_from_the_keeper() {
+    let images = interrupted_image("interrupted");
+    let mut mesh =
+        DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_ENGINE_MAX_ABSENCE", "1s"));
+    let user = User::of(&mesh);
+    let options = format!("--volume /data --no-pause --stop-timeout 1m --run '{BEHIND_SHELLS}'");
+    user.types(0, &format!("embermesh deploy web --no-upload --image {} {options}", images[0].0));
+    user.types(0, "embermesh action restart web");
+    assert_eq!(get(&mesh, "/count"), 2);
+
+    // As at its own stop, Docker signals the server and its warden at once.
+    until("the old one is gone", || mesh.docker.containers().len() == 2);
+    let container = mesh[1].containers()[0]["container_id"].clone();
+    let both = mesh.docker.containers();
+    let began = Instant::now();
+    // The node may have removed one before Docker answers.
+    try_docker(&["stop", &both[0].0, &both[1].0]).ok();
+    assert!(began.elapsed() < Duration::from_secs(60), "Docker has waited out the stop timeout");
+    until("the node knows of the end", || mesh[1].containers().iter().all(|it| it["container_id"] != container));
+    assert_eq!(get(&mesh, "/count"), 4);
+
+    mesh.agent(1).kill();
+    until("its containers are gone", || mesh.docker.containers().is_empty());
+    mesh.agent(1).restart();
+    assert_eq!(get(&mesh, "/count"), 6);
+    User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }
 
 #[test]

@@ -7,8 +7,9 @@ use std::process::{Child, Command, Stdio};
 use serde_json::json;
 
 use super::engine::{Docker, relay_at, settings};
+use super::services::{BEHIND_SHELLS, interrupted_image};
 use crate::support::api::Api;
-use crate::support::{Place, SOON, Settings, Start as _, expect_words, program, soon, within};
+use crate::support::{Place, SOON, Settings, Start as _, expect_words, program, soon, until, within};
 
 const NOBODY: u32 = 65534;
 
@@ -35,7 +36,7 @@ fn an_agent_without_the_right_to_use_the_engine_says_what_to_do() {
 }
 
 #[test]
-#[ignore = "needs Docker and root"]
+#[ignore = "needs Docker, Python and root"]
 fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() {
     let place = Place::new();
     let socket = place.file("docker.sock");
@@ -54,6 +55,19 @@ fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() 
     let doctor =
         Command::new(&agent.program).args(["doctor", "--api", &format!("http://{}", agent.api)]).output().unwrap();
     expect_words(&String::from_utf8_lossy(&doctor.stdout), &["charged their whole limits: only root"]);
+
+    // It may not signal an image's processes itself.
+    let images = interrupted_image("unprivileged");
+    let embermesh = |args: &[&str]| {
+        let mut command = Command::new(&agent.program);
+        let output = command.args(args).env("EMBERMESH_API", agent.api.to_string()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    embermesh(&["deploy", "web", "--no-upload", "--image", &images[0].0, "--run", BEHIND_SHELLS]);
+    embermesh(&["action", "restart", "web"]);
+    until("the program behind the shells has saved", || embermesh(&["action", "logs", "web"]).contains("has saved"));
+
     api.post("/mesh/v1/leave", &json!({})).expect(202);
     let status = within(SOON, "it ends", || child.try_wait().unwrap());
     let left = docker.sweep();

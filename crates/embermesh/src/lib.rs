@@ -45,6 +45,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some(warden::COMMAND) => return warden::run(args),
         Some(embermesh_http::exec::HANG_UP_COMMAND) => return embermesh_action::proxy::hang_up_from_outside(args),
         Some(docker::KEEPER) => return docker::keep(args),
+        Some(docker::STOP_BEHIND) => return docker::stop_behind(args),
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
         Some("__function") => return bench::bare_function::serve(),
         Some("__proxy") => return bench::bare_proxy::serve(args),

@@ -41,6 +41,7 @@ use self::terms::Terms;
 use super::DockerEngineConfig;
 use super::api::Failure;
 use super::engine::Shared;
+use super::first_process::FirstProcess;
 use super::meter::Meter;
 use super::{labels, spec};
 use crate::allowance::Allowance;
@@ -86,6 +87,10 @@ pub(super) struct Container {
     is_one_off: bool,
     terms: Terms,
     warden_id: OnceLock<String>,
+    /// Known beforehand, since Docker takes no calls while it shuts down.
+    first_process: OnceLock<FirstProcess>,
+    /// Before any signal. A first process that has had one may have dropped its handler.
+    was_deaf: AtomicBool,
     concurrency: usize,
     max_answer_bytes: usize,
     pub(super) folder: Folder,
@@ -130,6 +135,8 @@ impl Container {
             is_one_off: spec.one_off().is_some(),
             terms: Terms::of(spec, config),
             warden_id: OnceLock::new(),
+            first_process: OnceLock::new(),
+            was_deaf: AtomicBool::new(false),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
@@ -218,6 +225,9 @@ impl Container {
     /// Without a meter, the container is charged its limit.
     async fn find_meter(&self, engine: &Shared, id: &str) {
         let Ok(inspected) = engine.api.inspect(id).await else { return };
+        if let Some(first) = FirstProcess::of(&inspected).filter(|_| self.server.is_some()) {
+            self.first_process.get_or_init(|| first);
+        }
         self.image.get_or_init(|| inspected.image.unwrap_or_default());
         if let Some(mut meter) = inspected.state.and_then(|state| Meter::of(&state, id)) {
             if let Some(warden) = self.warden_id.get()

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 
 use super::DockerEngineConfig;
 use super::api::{Api, CHANGE, Failure};
+use super::first_process::FirstProcess;
 use super::labels::{self, Owner};
 use super::meter::Meter;
 use super::open_commands::{Holder, OpenCommands};
@@ -189,14 +190,20 @@ async fn end_services(plan: &Plan) -> Result<(), Failure> {
 
 /// Stops a service that no agent has in its table, in good order.
 pub(super) async fn stop_service(api: &Api, id: &str, stop_timeout: Duration) -> Result<(), Failure> {
-    let state = api.inspect(id).await?.state.unwrap_or_default();
+    let inspected = api.inspect(id).await?;
+    let first = FirstProcess::of(&inspected);
+    let state = inspected.state.unwrap_or_default();
     if state.paused == Some(true) {
         api.unpause(id).await?;
     }
     if let Some(Ok(brake)) = Meter::of(&state, id).as_ref().map(Meter::brake) {
         brake.release(false).ok();
     }
-    let seconds = stop_timeout.as_millis().div_ceil(1000).try_into().unwrap_or(i32::MAX);
+    let has_had_time = match first.filter(|first| first.is_deaf() && !first.is_alone()) {
+        Some(first) => timeout(stop_timeout, first.stop_programs_behind(api)).await.unwrap_or(true),
+        None => false,
+    };
+    let seconds = if has_had_time { 0 } else { stop_timeout.as_millis().div_ceil(1000).try_into().unwrap_or(i32::MAX) };
     let docker = api.docker();
     let stop = docker.stop_container(id, Some(StopContainerOptionsBuilder::new().t(seconds).build()));
     // Not `within`, which would take a server's time for a slow engine.

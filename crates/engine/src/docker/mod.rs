@@ -12,6 +12,7 @@
 //! - `spec`: the create request: limits, rights, mounts, command.
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
 //! - `keeper`: the process that pauses the services while there is no agent, and ends its `open_commands`.
+//! - `first_process`: brings a stop signal to the programs behind an image's shell.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
 //! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
 //! - `tags`: when a tag is resolved again.
@@ -57,6 +58,7 @@ pub use api::answers;
 pub use baseline::Baseline;
 pub use engine::{DockerEngine, remove_cluster};
 pub use executable::{executable_archive, executable_digest};
+pub use first_process::{STOP_BEHIND, stop_behind};
 pub use isolation::{NEIGHBOUR, neighbour};
 pub use keeper::{KEEPER, keep};
 

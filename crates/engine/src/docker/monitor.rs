@@ -4,14 +4,13 @@
 //! or unpause event is only a hint to inspect the container.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerSummaryStateEnum as State, EventMessage};
 use embermesh_host::clock::wall_ms;
-use futures::StreamExt;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use futures::{Stream, StreamExt};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::api::Failure;
 use super::container::{Container, reconcile_pause};
@@ -25,6 +24,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// A subscription replays this many seconds of events. Events have timestamps, and duplicates are harmless.
 const OVERLAP_SECS: u64 = 5;
+/// An engine that shuts down first refuses calls, and then signals its containers. So a stream is heard for so long after a failure.
+const LAST_EVENTS: Duration = Duration::from_secs(5);
 
 /// Runs until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
@@ -58,7 +59,24 @@ async fn follow(engine: &Arc<Shared>) -> Failure {
         tokio::spawn(async move { engine.isolation.forget().await });
     }
     let since = (wall_ms() / 1000).saturating_sub(OVERLAP_SECS);
-    let mut events = pin!(engine.api.events(&engine.owner.filter(), since));
+    let mut events = Box::pin(engine.api.events(&engine.owner.filter(), since).fuse());
+    let failure = follow_events(engine, &mut events).await;
+    let engine = engine.clone();
+    tokio::spawn(async move {
+        let hear_out = async {
+            while let Some(Ok(event)) = events.next().await {
+                on_event(&engine, &event);
+            }
+        };
+        engine.stop.run_until_cancelled(timeout(LAST_EVENTS, hear_out)).await;
+    });
+    failure
+}
+
+async fn follow_events(
+    engine: &Arc<Shared>,
+    events: &mut (impl Stream<Item = Result<EventMessage, bollard::errors::Error>> + Unpin),
+) -> Failure {
     let mut pings = interval(PING_EVERY);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut listed: Option<Instant> = None;
@@ -95,6 +113,7 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
     }
     match event.action.as_deref() {
         Some("die") => container.exited(engine, attribute("exitCode").and_then(|code| code.parse().ok())),
+        Some("kill") => container.on_signal(engine, attribute("signal").and_then(|number| number.parse().ok())),
         Some("oom") => container.ran_out_of_memory(age(event)),
         Some("destroy" | "remove") => {
             container.died(engine, "the container was removed by another client of the engine")

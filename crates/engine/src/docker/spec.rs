@@ -125,7 +125,6 @@ pub(super) fn warden_body(
         user: Some("0:0".to_owned()),
         entrypoint: Some(vec![PROGRAM.to_owned()]),
         cmd: Some(command),
-        stop_timeout: Some(0),
         host_config: Some(HostConfig {
             network_mode: network,
             userns_mode: Some("host".to_owned()),
@@ -145,17 +144,22 @@ pub(super) fn warden_body(
     }
 }
 
-/// The create request for a helper that ends the processes of a command, which Docker can't. The engine removes it afterwards.
-pub(super) fn hang_up_body(config: &DockerEngineConfig, image: String, command: Vec<String>) -> ContainerCreateBody {
+/// The create request for a helper that signals other processes of a container than its first, which Docker can't. The engine
+/// removes it afterwards.
+pub(super) fn signaller_body(
+    labels: HashMap<String, String>,
+    image: String,
+    command: Vec<String>,
+) -> ContainerCreateBody {
     ContainerCreateBody {
         image: Some(image),
-        labels: Some(cluster_labels(&config.cluster)),
+        labels: Some(labels),
         user: Some("0:0".to_owned()),
         entrypoint: Some(vec![PROGRAM.to_owned()]),
         cmd: Some(command),
         host_config: Some(HostConfig {
             network_mode: Some("none".to_owned()),
-            // Docker tells a command's pid only as the host sees it. Here no tenant's process sees the helper.
+            // Docker tells a pid only as the host sees it. Here no tenant's process sees the helper.
             pid_mode: Some("host".to_owned()),
             userns_mode: Some("host".to_owned()),
             auto_remove: Some(true),

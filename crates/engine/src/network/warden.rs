@@ -3,6 +3,7 @@
 //!
 //! The warden first writes a line of JSON that says whether the network is up. Then it answers questions of one byte,
 //! until the agent closes the connection or dies. With Docker it then dials the next agent, since its exit ends the network.
+//! For that reason a SIGTERM, too, ends it only once no agent is connected.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::Ipv4Addr;
@@ -14,6 +15,8 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::unistd::{setgid, setuid};
 use serde::{Deserialize, Serialize};
@@ -58,6 +61,9 @@ pub fn run(mut args: impl Iterator<Item = String>) -> ExitCode {
 }
 
 fn keep(Plan { socket, user: (user, group), firewall, patience }: Plan) -> io::Result<()> {
+    let sigterm = SigSet::from(Signal::SIGTERM);
+    sigterm.thread_block()?;
+    let terminations = SignalFd::with_flags(&sigterm, SfdFlags::SFD_NONBLOCK)?;
     let network = firewall.install().and_then(|()| visitor::add_routes());
     // The network works without it, on a kernel that lacks the modules.
     let outlet = Outlet::beside_firewall().ok();
@@ -65,16 +71,19 @@ fn keep(Plan { socket, user: (user, group), firewall, patience }: Plan) -> io::R
     setuid(user.into())?;
     let is_up = network.is_ok();
     let mut served = serve(UnixStream::connect(&socket)?, network, outlet.as_ref());
-    while is_up && let Some(agent) = next_agent(&socket, patience) {
+    while is_up && let Some(agent) = next_agent(&socket, patience, &terminations) {
         served = serve(agent, Ok(()), outlet.as_ref());
     }
     served
 }
 
-/// `None` if none has come, or the container's folder has been removed.
-fn next_agent(socket: &Path, patience: Duration) -> Option<UnixStream> {
+/// `None` if none has come, the container's folder has been removed, or the warden has had a SIGTERM.
+fn next_agent(socket: &Path, patience: Duration, terminations: &SignalFd) -> Option<UnixStream> {
     let began = Instant::now();
     while began.elapsed() < patience && socket.parent()?.metadata().ok()?.nlink() > 0 {
+        if let Ok(Some(_)) = terminations.read_signal() {
+            return None;
+        }
         thread::sleep(DIAL_EVERY);
         if let Ok(agent) = UnixStream::connect(socket) {
             return Some(agent);

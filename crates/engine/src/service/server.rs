@@ -233,7 +233,7 @@ impl Server {
                     .to_owned()
             }
             HardStop::Deaf => {
-                "embermesh: the program is killed at once, since it has no handler for SIGTERM".to_owned()
+                "embermesh: the program is killed at once, since it has no handler for its stop signal".to_owned()
             }
         };
         if !self.is_kill_told.swap(true, Ordering::Relaxed) {

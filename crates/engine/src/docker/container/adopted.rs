@@ -78,6 +78,7 @@ impl Container {
         }
         if self.server.is_some() {
             Box::pin(self.take_over_service(engine, spec, leftover)).await?;
+            self.note_deafness();
         } else if self.custom_image && !paused && !leftover.idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));
         }

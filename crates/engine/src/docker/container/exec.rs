@@ -19,6 +19,7 @@ use super::Container;
 use crate::EngineError;
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
+use crate::docker::labels::cluster_labels;
 use crate::docker::open_commands::{Process, UNKNOWN_STATUS, helper_name, new_helper_name, run_helper};
 use crate::docker::spec;
 
@@ -203,5 +204,5 @@ pub(super) async fn hang_up(
 
 async fn helper_for(engine: &Shared, container: &str, mark: &str) -> Result<ContainerCreateBody, EngineError> {
     let command = [HANG_UP_COMMAND, container, mark].map(str::to_owned).into();
-    Ok(spec::hang_up_body(&engine.config, engine.images.of_this_program().await?, command))
+    Ok(spec::signaller_body(cluster_labels(&engine.config.cluster), engine.images.of_this_program().await?, command))
 }

@@ -51,7 +51,7 @@ impl Container {
             return installed.map_err(no_network);
         }
         let awaits_warden =
-            self.start_warden(engine, firewall, Some(format!("container:{id}")), None, Duration::ZERO).await?;
+            self.start_warden(engine, firewall, Some(format!("container:{id}")), None, Duration::ZERO, Some(0)).await?;
         Door::accept(awaits_warden).await.map(drop).map_err(no_network)
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
@@ -14,7 +15,7 @@ use super::Container;
 use super::outbound::{firewall_of, no_network};
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
-use crate::docker::first_process;
+use crate::docker::first_process::{FirstProcess, stop_signal_of};
 use crate::docker::spec::{self, Access};
 use crate::folder::{BUSY_SOCKET, WARDEN_SOCKET};
 use crate::network::door::Door;
@@ -52,8 +53,9 @@ impl Container {
             let patience = engine.config.max_absence.map(|it| it + service.stop_timeout + CHANGE).unwrap_or_default();
             let network = host.network_mode.take();
             let host_name = service.host_name.clone();
+            let firewall = firewall_of(spec).await?;
             let awaits_warden =
-                self.start_warden(engine, firewall_of(spec).await?, network, host_name, patience).await?;
+                self.start_warden(engine, firewall, network, host_name, patience, body.stop_timeout).await?;
             let door = self.open_door(awaits_warden, port, spec, service).await?;
             self.server.iter().for_each(|server| server.set_place(Place { port, door: Some(door.clone()) }));
         }
@@ -102,7 +104,8 @@ impl Container {
         Ok(door)
     }
 
-    /// Returns the socket to which it will connect. Containers that join its network get its host name.
+    /// Returns the socket to which it will connect. Containers that join its network get its host name. A stop of Docker
+    /// signals all containers at once, so the warden needs the `stop_timeout` of the one that it serves.
     pub(super) async fn start_warden(
         &self,
         engine: &Shared,
@@ -110,6 +113,7 @@ impl Container {
         network: Option<String>,
         hostname: Option<String>,
         patience: Duration,
+        stop_timeout: Option<i64>,
     ) -> Result<UnixListener, Failure> {
         let image = engine.images.of_this_program().await.map_err(no_network)?;
         let plan = Plan {
@@ -121,8 +125,10 @@ impl Container {
         let command = [warden::COMMAND.to_owned(), serde_json::to_string(&plan).map_err(no_network)?];
         let listener = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
         let body = spec::warden_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
-        let id =
-            engine.api.create(&engine.owner.warden_name(&self.id), ContainerCreateBody { hostname, ..body }).await?;
+        let id = engine
+            .api
+            .create(&engine.owner.warden_name(&self.id), ContainerCreateBody { hostname, stop_timeout, ..body })
+            .await?;
         engine.api.start(self.warden_id.get_or_init(|| id)).await?;
         Ok(listener)
     }
@@ -133,6 +139,7 @@ impl Container {
         let ready =
             if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, Vec::new).await };
         if ready.is_ok() {
+            self.note_deafness();
             self.leave_record(self.terms.to_json(), Vec::new()).await;
         }
         Some(ready.map(|()| Reply { status: 200, body: Default::default(), log_lines: None }))
@@ -163,19 +170,17 @@ impl Container {
                 self.resume(engine).await?;
                 let _resumed = self.pausing.lock().await;
                 let container = engine.api.inspect(id).await?;
-                let of_image = container.config.and_then(|config| config.stop_signal);
-                let signal = of_image.as_deref().filter(|name| !name.is_empty()).unwrap_or("SIGTERM");
-                let pid = container.state.and_then(|state| state.pid);
-                // The kernel would drop the signal, and the grace would pass in vain.
-                if let Some(pid) =
-                    pid.filter(|pid| signal == "SIGTERM" && first_process::lacks_sigterm_handler(*pid, id))
-                {
-                    if !first_process::stop_programs_behind(pid).await {
+                if let Some(first) = FirstProcess::of(&container).filter(FirstProcess::is_deaf) {
+                    // The kernel would drop the signal, and the grace would pass in vain.
+                    if first.is_alone() {
                         server.tell_of_hard_stop(HardStop::Deaf);
+                        return Ok(());
                     }
-                    return Ok(());
+                    if first.stop_programs_behind(&engine.api).await {
+                        return Ok(());
+                    }
                 }
-                let signal = KillContainerOptionsBuilder::new().signal(signal).build();
+                let signal = KillContainerOptionsBuilder::new().signal(stop_signal_of(&container)).build();
                 engine.api.within(QUERY_TIMEOUT, engine.api.docker().kill_container(id, Some(signal))).await?;
             }
             while engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
@@ -186,5 +191,30 @@ impl Container {
         if timeout(server.stop_timeout, stop).await.is_err() {
             server.tell_of_hard_stop(HardStop::Late);
         }
+    }
+
+    pub(super) fn note_deafness(&self) {
+        self.was_deaf.store(self.first_process.get().is_some_and(FirstProcess::is_deaf), Ordering::Relaxed);
+    }
+
+    /// Docker has signalled the first process. If that begins a stop of its own, this brings the signal to the program, and lets
+    /// the warden go after it.
+    pub(in crate::docker) fn on_signal(self: &Arc<Self>, engine: &Arc<Shared>, signal: Option<i32>) {
+        let container = self.clone();
+        let api = engine.api.clone();
+        tokio::spawn(async move {
+            let Some((server, first)) = container.server.as_ref().zip(container.first_process.get()) else { return };
+            if container.removal.is_cancelled() || signal != Some(first.stop_signal as i32) {
+                return;
+            }
+            let end = async {
+                if container.was_deaf.swap(false, Ordering::Relaxed) && first.is_deaf() && !first.is_alone() {
+                    first.stop_programs_behind(&api).await;
+                }
+                first.until_ended().await;
+                server.close();
+            };
+            timeout(server.stop_timeout + CHANGE, end).await.ok();
+        });
     }
 }
