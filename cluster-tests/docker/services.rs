@@ -70,7 +70,15 @@ fn an_image_serves_only_through_the_node_reaches_the_host_only_if_allowed_and_st
 #[ignore = "needs Docker and Python"]
 fn an_image_starts_as_with_docker_run_and_is_stopped_with_its_own_signal() {
     let python = Image::of_python_alone("stopsignal");
-    let prelude = "import os, signal, sys\nassert os.getpid() == 1\nsys.stdin.read()\nsignal.signal(3, lambda *_: (print('quit'), os._exit(0)))\n";
+    // It has Docker's capabilities without NET_RAW and MKNOD. sshd changes its root, and Redis empties its bounding set.
+    let prelude = "import ctypes, os, signal, sys
+assert os.getpid() == 1
+assert 'CapEff:\\t00000000a00405fb' in open('/proc/self/status').read()
+os.chroot('/')
+assert ctypes.CDLL(None).prctl(24, 0, 0, 0, 0) == 0
+sys.stdin.read()
+signal.signal(3, lambda *_: (print('quit'), os._exit(0)))
+";
     let program = prelude.to_owned() + include_str!("../services/server.py");
     let image = python.running(&program, &["--stop-signal=SIGQUIT"]);
     let mesh = DockerMesh::with(1, |node| node);

@@ -28,8 +28,22 @@ use crate::service::{BUSY_VARIABLE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_V
 use crate::{ContainerSpec, EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
-/// What servers need that begin as root, and then become another user.
-const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID"];
+/// Docker's usual ones, except two. `NET_RAW` would send packets past the warden's firewall, and `MKNOD` would put devices on
+/// the host's disk, in a volume.
+const CAPABILITIES: [&str; 12] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
 
 impl Container {
     /// Starts the warden, and turns the create request of a custom image into that of a service.
