@@ -49,6 +49,31 @@ fn slow_queries_and_blocking_commands_get_their_answers_although_idle_databases_
 }
 
 #[test]
+#[ignore = "needs Redis and root"]
+fn a_redis_with_a_password_is_ready_only_when_it_has_loaded_its_data() {
+    let site = Site::start(Plan::nodes(1));
+    // Each key takes a millisecond to load, and clients are answered meanwhile.
+    site.user.saves(
+        "cache/redis.conf",
+        "requirepass sesame\nkey-load-delay 1000\nloading-process-events-interval-bytes 1024\n",
+    );
+    let deploy = |options: &str| {
+        let run = format!("exec redis-server redis.conf --dir $EMBERMESH_VOLUME {options}");
+        site.user.types(0, &format!("embermesh deploy cache --tcp --port 6379 --volume --run '{run}'"));
+    };
+    let redis = |command: &str| {
+        site.user.types(0, &format!("embermesh exec cache -- redis-cli --no-auth-warning -a sesame {command}"))
+    };
+    deploy("");
+    redis(r#"eval 'for n = 1, 1500 do redis.call("set", n, "a value") end' 0"#);
+    site.user.types(0, "embermesh action restart cache");
+    assert_eq!(redis("dbsize"), "1500\n");
+    // A log that it only appends to is no sign of loading.
+    deploy("--appendonly yes");
+    assert_eq!(redis("ping"), "PONG\n");
+}
+
+#[test]
 #[ignore = "needs PostgreSQL, Python and root"]
 fn postgresql_shuts_down_cleanly_under_an_open_connection_and_nobody_meets_its_recovery() {
     let site = Site::with_postgres(Plan::nodes(1));

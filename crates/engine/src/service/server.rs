@@ -322,9 +322,9 @@ impl Server {
     async fn find_tcp(
         &self,
         place: &Place,
-        processes: impl Fn() -> Vec<i32> + Send + 'static,
+        processes: impl Fn() -> Vec<i32> + Clone + Send + 'static,
     ) -> Result<SocketAddr, Unready> {
-        let listeners = self.listeners(place, processes).await?;
+        let listeners = self.listeners(place, processes.clone()).await?;
         let keeps_entry_point = self.settings.image_run.as_ref().is_none_or(|run| run.trim_start().starts_with('-'));
         if self.settings.run.is_none()
             && keeps_entry_point
@@ -334,7 +334,7 @@ impl Server {
             return Err(Unready { why, is_wrong: false });
         }
         let (address, stream) = first_open(&listeners, |address| self.dial(place, address)).await?;
-        if self.settings.ready.is_none() && greeting::is_refused(place.port, stream).await {
+        if self.settings.ready.is_none() && greeting::is_refused(place.port, stream, processes).await {
             return Err(Unready { why: "it answers that it is still loading its data".to_owned(), is_wrong: false });
         }
         Ok(address)

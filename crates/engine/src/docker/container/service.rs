@@ -148,10 +148,15 @@ impl Container {
     }
 
     /// Returns when a service is ready. `None` for a function.
-    pub(in crate::docker) async fn await_service(&self, patience: Duration) -> Option<Result<Reply, EngineError>> {
+    pub(in crate::docker) async fn await_service(
+        self: &Arc<Self>,
+        patience: Duration,
+    ) -> Option<Result<Reply, EngineError>> {
         let server = self.server.as_ref()?;
+        let container = self.clone();
+        let processes = move || container.processes();
         let ready =
-            if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, Vec::new).await };
+            if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, processes).await };
         if ready.is_ok() {
             self.note_deafness();
             self.leave_record(self.terms.to_json(), Vec::new()).await;
