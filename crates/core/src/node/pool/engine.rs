@@ -397,7 +397,8 @@ impl Node {
             return;
         }
         let Some(at) = self.idle_due(number) else { return };
-        if self.memory().is_kept_warm(number) {
+        // An outdated instance runs until its turn to be replaced.
+        if self.memory().is_kept_warm(number) || self.pool[number].workload.stays_on() {
             return;
         }
         if now < at {
