@@ -75,6 +75,8 @@ pub enum Lack {
     LargeNode,
     /// The action's containers were all busy.
     Slot,
+    /// A service has all its `instances`, and the `slots` of each stayed taken.
+    Concurrency { slots: u32, instances: u64 },
     /// There was memory, but the engine did not bring a container up.
     Engine,
     /// A limit of the action or its namespace allowed no further container.

@@ -76,7 +76,7 @@ pub struct Container {
     /// `starting`, `initializing`, `warm`, `pausing`, `paused`, `resuming`, `retiring`, `removing`, `failed`.
     pub state: String,
     pub slots: u32,
-    /// Runs in flight, with or without a lease.
+    /// Runs in flight, with or without a lease, and open connections to a TCP service.
     pub busy: u32,
     /// Slots that peers hold by lease.
     pub leased: u32,

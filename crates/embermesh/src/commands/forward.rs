@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::Ipv4Addr;
+use std::pin::pin;
 use std::time::Duration;
 
 use embermesh_engine::network::internal::Connection;
@@ -12,6 +13,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::{CommandError, Exit};
 use crate::commands::cli::forward::ForwardArgs;
@@ -20,6 +23,8 @@ use crate::commands::output::Output;
 
 /// The longest that a container may take to start.
 const START: Duration = Duration::from_hours(1);
+/// The command tells of a connection that has waited for so long.
+const LONG_WAIT: Duration = Duration::from_secs(5);
 /// Further ones wait for their turn. Each takes two files.
 const MOST_CONNECTIONS: usize = 400;
 
@@ -43,15 +48,21 @@ pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<
     let json = json!({"address": address}).to_string();
     output.answer_lines(json.as_bytes(), &[format!("{address} leads to {name}; Ctrl-C ends that")])?;
     let path = format!("/mesh/v1/namespaces/{}/forward?service={}", encoded(&name.namespace), encoded(&name.name));
+    let waits = Notify::new();
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {
             _ = tokio::signal::ctrl_c() => return Ok(Exit::Ok),
             accepted = listener.accept(), if connections.len() < MOST_CONNECTIONS => match accepted {
-                Ok((stream, _)) => connections.push(pass_on(client, &path, stream)),
+                Ok((stream, _)) => connections.push(pass_on(client, &path, stream, &waits)),
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => return Err(unusable(error)),
             },
+            () = waits.notified() => output.remark(&format!(
+                "note: a connection has waited for {LONG_WAIT:?}: {name} is starting, or has all the {} connections that its \
+                 --concurrency allows. `embermesh containers --all-nodes` shows which, and `embermesh exec` needs none",
+                action["limits"]["concurrency"]
+            )),
             Some(ended) = connections.next() => {
                 if let Err(error) = ended {
                     error.report(output);
@@ -61,11 +72,18 @@ pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<
     }
 }
 
-async fn pass_on(client: &Client, path: &str, stream: TcpStream) -> Result<(), CommandError> {
+async fn pass_on(client: &Client, path: &str, stream: TcpStream, waits: &Notify) -> Result<(), CommandError> {
     let mut near = Connection::new(stream).map_err(CommandError::Output)?;
     // Finds a node that is up.
     client.get("/livez").await?;
-    let mut far = client.current().upgrade(path, FORWARD_PROTOCOL, Default::default(), START).await?;
+    let mut upgrade = pin!(async { client.current().upgrade(path, FORWARD_PROTOCOL, Default::default(), START).await });
+    let mut far = match timeout(LONG_WAIT, &mut upgrade).await {
+        Ok(far) => far?,
+        Err(_) => {
+            waits.notify_one();
+            upgrade.await?
+        }
+    };
     // The program at this end tells of a break.
     copy_bidirectional(&mut near, &mut far).await.ok();
     Ok(())

@@ -212,7 +212,7 @@ impl ApiError {
             Self::Invoke(
                 InvokeError::QueueFull { .. }
                 | InvokeError::Throttled(_)
-                | InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. },
+                | InvokeError::NoCapacity { lack: Lack::Limit { .. } | Lack::Concurrency { .. }, .. },
             ) => StatusCode::TOO_MANY_REQUESTS,
             Self::Invoke(
                 InvokeError::NoCapacity { .. }

@@ -107,7 +107,7 @@ impl InvokeError {
         match self {
             Self::NoCapacity { lack: Lack::Memory | Lack::OtherStarts, .. } => "memory",
             Self::NoCapacity { lack: Lack::LargeNode, .. } => "too_large",
-            Self::NoCapacity { lack: Lack::Slot, .. } => "all_busy",
+            Self::NoCapacity { lack: Lack::Slot | Lack::Concurrency { .. }, .. } => "all_busy",
             Self::NoCapacity { lack: Lack::Engine, .. } => "engine",
             Self::QueueFull { limit: QueueLimit::Calls, .. } => "queue_per_action",
             Self::QueueFull { limit: QueueLimit::Bytes, .. } => "queue_bytes",
@@ -133,6 +133,15 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
     Cow::Borrowed(match lack {
         Lack::Limit { limit, most } => {
             return format!("the limit `{}` of {most} allows no further container", limit.name()).into();
+        }
+        Lack::Concurrency { slots, instances } => {
+            let whose =
+                if instances == 1 { "its container".to_owned() } else { format!("each of its {instances} instances") };
+            return format!(
+                "{whose} takes {slots} requests, streams or connections at a time, and none came free (raise --concurrency, or \
+                 end some: `embermesh exec` still gets in)"
+            )
+            .into();
         }
         Lack::Permit => {
             "the node that enforces its mesh-wide limits did not allow another container in time (see `embermesh limits show`)"

@@ -105,7 +105,9 @@ impl Operations {
                 revision: c.container.revision.to_string(),
                 state: c.container.state().to_string(),
                 slots: c.container.slots,
-                busy: u32::try_from(c.container.runs().len()).unwrap_or(u32::MAX),
+                busy: u32::try_from(c.container.runs().len())
+                    .unwrap_or(u32::MAX)
+                    .saturating_add(c.container.connections()),
                 leased: c.container.leased_slots(),
                 idle_ms: c.idle_us / 1000,
                 memory_mb: c.container.memory_mb,

@@ -18,7 +18,7 @@ pub(crate) enum Error {
     NotRun(String),
     #[error("the request did not run: the service did not start; `embermesh action logs` shows its owner why")]
     NoStart,
-    #[error("the service has no container {0} with a free slot: see `embermesh containers --all-nodes`")]
+    #[error("the service has no container {0} that takes a command: see `embermesh containers --all-nodes`")]
     NoContainer(ContainerId),
     #[error("the request did not run: the service's volume is on node {node}, which is away, drained, or can't run it")]
     VolumeAway { node: String },
@@ -41,7 +41,7 @@ impl Error {
             Self::Refused(
                 InvokeError::QueueFull { .. }
                 | InvokeError::Throttled(_)
-                | InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. },
+                | InvokeError::NoCapacity { lack: Lack::Limit { .. } | Lack::Concurrency { .. }, .. },
             ) => StatusCode::TOO_MANY_REQUESTS,
             Self::Refused(_) | Self::NotRun(_) | Self::NoStart | Self::VolumeAway { .. } => {
                 StatusCode::SERVICE_UNAVAILABLE

@@ -458,7 +458,9 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::NotFound { .. } => "not found",
         InvokeError::ProtectedParameter { .. } => "protected parameter",
         InvokeError::QueueFull { .. } => "queue full",
-        InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. } => "at a limit on containers",
+        InvokeError::NoCapacity { lack: Lack::Limit { .. } | Lack::Concurrency { .. }, .. } => {
+            "at a limit on containers"
+        }
         InvokeError::NoCapacity { lack: Lack::Majority, .. } => "no majority",
         InvokeError::NoCapacity { lack: Lack::Permit, .. } => "no permit",
         InvokeError::NoCapacity { .. } => "no capacity",

@@ -81,6 +81,15 @@ fn lack_of(action: &Action, starts: Starts<'_>) -> Lack {
         lack
     } else if hosts.are_all_drained(action) {
         Lack::Placement
+    } else if let Some(instances) = instances.filter(|_| action.spec.is_service()) {
+        // More instances would be the wrong advice for a database, or for a server that does not come up.
+        if is_warm || copies.owners(action).any(|(_, advert)| advert.warm > 0) {
+            Lack::Concurrency { slots: action.spec.concurrency, instances }
+        } else if copies.has_copy(action.hash) && !copies.is_starting_at_peer(action) {
+            Lack::Memory
+        } else {
+            Lack::Engine
+        }
     } else if let Some((limit, most)) = instances.map(|most| (Limit::Instances, most)).or(quotas.obstacle(name)) {
         Lack::Limit { limit, most }
     } else if quotas.wanted_since(name).is_some() {

@@ -6,6 +6,7 @@ use super::pool::{Pool, functions};
 use super::*;
 use crate::cause::{ColdCause, Lack};
 use crate::output::{IntentKind, IntentNotice, Refusal};
+use crate::placement::Profile;
 
 /// The cause that a run carries, which an event has to report too.
 fn cause(out: &[Output]) -> ColdCause {
@@ -117,4 +118,26 @@ fn a_refusal_says_what_the_call_lacked() {
     let mut hung = Rig::new();
     hung.invoke(1, &busy);
     assert_eq!(lack(&hung.pass(65 * SECOND)), Some(Lack::Engine));
+}
+
+#[test]
+fn a_service_with_all_its_instances_lacks_concurrency_if_they_are_up_and_else_their_start() {
+    let mut spec = service(1);
+    Arc::make_mut(&mut spec).constraints.instances = Some(1);
+    let full = Advert { warm: 1, ..Advert::EMPTY };
+    let starting = Advert { starting: 1, ..Advert::EMPTY };
+    for (advert, lacked) in [(full, Lack::Concurrency { slots: 1, instances: 1 }), (starting, Lack::Engine)] {
+        let (mut rig, spec) = Rig::new().beside(spec.clone(), advert);
+        let (peer, profile) = (NodeId::new("n2"), Arc::new(Profile { memory_mb: 4096, ..Profile::default() }));
+        rig.step(Input::PeerProfile { peer, epoch: Epoch(1), profile });
+        let mut out = rig.invoke(1, &spec);
+        let mut lacks = None;
+        for _ in 0..200 {
+            let reserves = Vec::from_iter(pick!(out, Output::SendReserve(send) => send.request.clone()));
+            out = reserves.iter().flat_map(|request| rig.step(denied(request, Denial::NoCapacity))).collect();
+            out.extend(rig.pass(SECOND));
+            lacks = lacks.or(lack(&out));
+        }
+        assert_eq!(lacks, Some(lacked));
+    }
 }
