@@ -65,8 +65,7 @@ fn a_database_that_is_made_at_the_start_leaves_one_of_the_warm_containers() {
     for two in ["--min-warm 2", "--always-on --instances 2"] {
         let site = Site::of_rows(Plan::nodes(2));
         let said = site.deploy(&format!("--env EARLY=1 {two}"));
-        // The trial of a server that is always on does not become its container.
-        assert!(said.contains("has written `rows` outside a volume") || two.contains("always-on"), "{said}");
+        assert!(said.contains("has written `rows` outside a volume"), "{said}");
         assert_eq!(site.about(1, "/"), 0);
         until("one container is left", || site.containers_of("web").len() == 1);
         site.expect_no_row_lost_in_a_rush(0);

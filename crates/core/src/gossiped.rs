@@ -19,19 +19,25 @@ const HASH_DIGITS: usize = 8;
 /// By their numbers in gossip.
 const PRESSURES: [Pressure; 3] = [Pressure::Moderate, Pressure::Idle, Pressure::Saturated];
 
-/// `warm,paused,starting,bucket[,run,cap[,failing,unready[,local data]]]`; the action's hash stands before it.
+/// `warm,paused,starting,bucket[,run,cap[,failing,unready[,local data[,outdated,ending,losing]]]]`; the action's hash stands before it.
 impl fmt::Display for Advert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, local_data } = *self;
-        let local_data = local_data as u8;
+        let Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, outdated, ending, .. } = *self;
+        let local_data = self.local_data as u8;
+        let is_losing = u8::from(self.is_losing);
+        let tells_of_crew = outdated > 0 || ending > 0 || self.is_losing;
+        let tells_of_data = local_data > 0 || tells_of_crew;
         write!(f, "{warm},{paused},{starting},{free_bucket}")?;
-        if run_ms > 0 || cap > 0 || failing > 0 || local_data > 0 {
+        if run_ms > 0 || cap > 0 || failing > 0 || tells_of_data {
             write!(f, ",{run_ms},{cap}")?;
         }
-        if failing > 0 || local_data > 0 {
+        if failing > 0 || tells_of_data {
             write!(f, ",{failing},{unready}")?;
         }
-        if local_data > 0 { write!(f, ",{local_data}") } else { Ok(()) }
+        if tells_of_data {
+            write!(f, ",{local_data}")?;
+        }
+        if tells_of_crew { write!(f, ",{outdated},{ending},{is_losing}") } else { Ok(()) }
     }
 }
 
@@ -133,13 +139,15 @@ pub fn advert(text: &str) -> Option<(ActionHash, Advert)> {
     let mut number = || parts.next()?.parse::<u32>().ok();
     let (warm, paused, starting) = (number()?, number()?, number()?);
     let free_bucket = u8::try_from(number()?).ok().filter(|b| *b <= 3)?;
-    let [run_ms, cap, failing, unready, local_data] = std::array::from_fn(|_| number().unwrap_or(0));
+    let [run_ms, cap, failing, unready, local_data, outdated, ending, losing] =
+        std::array::from_fn(|_| number().unwrap_or(0));
     let local_data = match local_data {
         0 => LocalData::None,
         1 => LocalData::Unused,
         _ => LocalData::Used,
     };
-    Some((hash, Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, local_data }))
+    let advert = Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, ..Advert::EMPTY };
+    Some((hash, Advert { local_data, outdated, ending, is_losing: losing > 0, ..advert }))
 }
 
 /// Reads an intent that its owner gossips.
@@ -183,7 +191,7 @@ mod tests {
     fn what_a_newer_version_adds_behind_an_advert_or_an_intent_is_left_out() {
         let text = "00000001,1,2,3,1";
         assert!(advert(text).is_some());
-        assert_eq!(advert(&format!("{text},0,0,0,0,0,9,new")), advert(text));
+        assert_eq!(advert(&format!("{text},0,0,0,0,0,0,0,0,9,new")), advert(text));
         let text = "3,00000001,2,r,1,1000000,0";
         let read = |text| intent(NodeId::new("n1"), Epoch(7), text);
         assert!(read(text).is_some());
@@ -234,6 +242,8 @@ mod tests {
             read,
             Advert { local_data: LocalData::Unused, ..read },
             Advert { local_data: LocalData::Used, ..Advert::EMPTY },
+            Advert { outdated: 5, ending: 2, ..read },
+            Advert { is_losing: true, ..Advert::EMPTY },
         ] {
             assert_eq!(advert(&format!("{},{read}", ActionHash(1))), Some((ActionHash(1), read)));
         }

@@ -92,6 +92,7 @@ pub use placement::forecast::FORECAST_US;
 pub use pool::page_outs::{PageOut, Pager};
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
+pub use services::workers::Shortfall;
 pub use views::{Activations, Copies, Hosts, IntentView, Inventory, LeaseView, Memory, Placement, UnfinishedView};
 
 /// The protocol state of one node.

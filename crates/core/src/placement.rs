@@ -55,6 +55,11 @@ impl Constraints {
     pub fn is_single(&self) -> bool {
         self.workload.is_service() && self.instances == Some(1)
     }
+
+    /// Whether it is a service with several instances that all run.
+    pub fn keeps_several(&self) -> bool {
+        self.workload.stays_on() && self.min_warm > 1
+    }
 }
 
 /// What an action's containers run. All kinds but `Function` are *services*: their runs are HTTP requests, commands, or the

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::services::workers::awaits_replacement;
 use super::{HomeStep, Node, Timer};
 use crate::ids::{ActionId, ActionSpec, Revision};
 use crate::output::{Denial, EndCause, Refusal};
@@ -59,8 +60,11 @@ impl Node {
                 self.backlog.change_searches(&action.queue, Search::forget_denials);
                 let outdated: Vec<u64> = action.containers.iter().copied().collect();
                 for number in outdated {
-                    if self.pool.get(number).is_some_and(|c| c.revision < self.actions[&name].spec.revision) {
-                        self.retire(number);
+                    let new = &self.actions[&name].spec;
+                    match self.pool.get(number).filter(|container| container.revision < new.revision) {
+                        Some(container) if awaits_replacement(container, new) => self.recall_all(number),
+                        Some(_) => self.retire(number),
+                        None => {}
                     }
                 }
                 self.advertiser().withdraw(old, published);

@@ -58,6 +58,9 @@ fn why_idle_one_stays(number: u64, idle_due: Option<Time>, memory: Memory<'_>) -
         };
         return format!("Its owner intends to {verb}, and {rest}.");
     }
+    if container.workload.stays_on() && memory.actions.is_outdated(container) {
+        return "It is of an earlier version. Its turn to be replaced comes when the new instances stay up.".to_owned();
+    }
     if container.workload.stays_on() && !container.is_frozen {
         return "It is a worker, or always on.".to_owned();
     }

@@ -23,6 +23,13 @@ pub struct Advert {
     pub unready: u32,
     /// The most that any of them would lose at its end.
     pub local_data: LocalData,
+    /// Instances of earlier revisions that run until they are replaced. Only a service that keeps several running has this field
+    /// and the next two.
+    pub outdated: u32,
+    /// Containers of any revision that are ending, and still have their permits.
+    pub ending: u32,
+    /// An instance of this revision has lately ended here unasked, or failed to start.
+    pub is_losing: bool,
 }
 
 impl Advert {
@@ -36,6 +43,9 @@ impl Advert {
         failing: 0,
         unready: 0,
         local_data: LocalData::None,
+        outdated: 0,
+        ending: 0,
+        is_losing: false,
     };
     /// The bucket that has no upper end.
     pub const MANY: u8 = 3;
@@ -49,7 +59,7 @@ impl Advert {
         }
     }
 
-    /// Whether its node has no container of the action.
+    /// Whether its node has nothing to tell of the action.
     pub fn is_empty(&self) -> bool {
         *self == Self::EMPTY
     }

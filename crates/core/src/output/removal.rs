@@ -26,6 +26,8 @@ pub enum EndCause {
     Drained,
     #[error("another version serves now")]
     Outdated,
+    #[error("it moves to a node that has fewer instances")]
+    Spread,
     #[error("its volume is moved or filled")]
     VolumeNeeded,
     #[error("its service was deleted, or not deployed")]

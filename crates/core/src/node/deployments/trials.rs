@@ -13,6 +13,7 @@ use crate::config::Config;
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActionSpec};
 use crate::input::{Advice, StartFailure};
+use crate::node::services::workers::is_on_probation;
 use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Output, TrialLapse};
@@ -88,7 +89,7 @@ impl Node {
     pub(in crate::node) fn pass_trial(&mut self, trial: &ActionId) {
         let is_done = |a: &Action| {
             a.trial == Some(Trial::Passed)
-                && !a.staying(&self.pool).any(|(_, c)| c.is_starting())
+                && !a.staying(&self.pool).any(|(_, c)| c.is_starting() || is_on_probation(c, self.now))
                 && !self.claims.of(trial, &a.claims).any(|claim| claim.outlook.is_coming())
         };
         if let Some(hold_us) = self.trials.hold_us(trial)
@@ -175,6 +176,10 @@ impl Node {
             Vec::from_iter(state.into_iter().flat_map(|state| state.staying(&self.pool)).map(|(number, _)| number))
         {
             self.pool.promote(number, name, &mut self.actions);
+            // It takes the place of an instance that would have run on.
+            if let Some(outdated) = self.actions.get(name).and_then(|action| action.outdated(&self.pool).next()) {
+                self.revoke(outdated);
+            }
             self.recount(&trial);
             self.reassess(number);
             self.arm_idle(number);
@@ -201,9 +206,10 @@ impl Node {
     }
 }
 
-/// A trial's container has no permit as one of several `instances`. A switch holds the only one for it.
+/// A trial's container has no permit as one of several `instances`. A switch holds the only one for it. A service whose instances
+/// all run may have one more for a moment.
 fn keeps_trial(spec: &ActionSpec) -> bool {
-    spec.constraints.instances.is_none() || spec.constraints.is_single()
+    spec.constraints.instances.is_none() || spec.constraints.is_single() || spec.constraints.keeps_several()
 }
 
 impl Action {

@@ -1,7 +1,7 @@
 //! What this node says of each action's containers, and which action gets a free advert slot.
 
 use crate::config::Config;
-use crate::container::Lifecycle;
+use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionHash, ActionId};
 use crate::node::action::Actions;
 use crate::node::views::Costs;
@@ -36,11 +36,10 @@ impl Node {
             Refresh::Unchanged => {}
             Refresh::Later(due) => self.timers.arm(due, Timer::Advert(hash)),
             Refresh::Publish { slot } => self.advertiser().advertise(name, slot, hash, advert),
-            // A list can't tell peers whether a container is there already, which matters if its start is slow.
             Refresh::List
                 if action.current(&self.pool).any(|(_, it)| {
                     !it.is_ending() && it.state() != Lifecycle::Pausing && it.is_lively(self.now, self.cfg())
-                }) && self.costs().is_slow(action)
+                }) && needs_slot(action, self.costs())
                     && let Some((other, slot)) = slot_to_vacate(&self.own_adverts, self.costs()) =>
             {
                 self.advertiser().move_to_list(&other);
@@ -108,11 +107,16 @@ impl Advertiser<'_> {
     }
 }
 
-/// An advertised action that is quick to start, or only paused or idle, and its slot.
+/// A list can't tell peers whether a container is there already, which matters if its start is slow. Nor does it count instances.
+fn needs_slot(action: &Action, costs: Costs<'_>) -> bool {
+    costs.is_slow(action) || action.has_crew()
+}
+
+/// An advertised action that needs no slot, or is only paused or idle, and its slot.
 fn slot_to_vacate(adverts: &OwnAdverts, costs: Costs<'_>) -> Option<(ActionId, usize)> {
     let advertised = adverts.published().filter_map(|(hash, _)| costs.actions.with_hash(hash));
     let is_awake = |action: &Action| action.current(costs.pool).any(|(_, it)| it.is_lively(costs.now, costs.cfg));
-    let action = advertised.filter(|it| !is_awake(it) || !costs.is_slow(it)).min_by_key(|it| is_awake(it))?;
+    let action = advertised.filter(|it| !is_awake(it) || !needs_slot(it, costs)).min_by_key(|it| is_awake(it))?;
     Some((action.spec.action.clone(), action.published?.slot()))
 }
 
@@ -144,6 +148,12 @@ impl Action {
         }
         if self.queue.is_empty() && self.waiting.is_empty() {
             advert.free_bucket = Advert::bucket(free);
+        }
+        if self.has_crew() {
+            let is_ending = |it: &Container| it.is_ending() && !it.is_starting() && !it.is_stuck(costs.now);
+            advert.outdated = self.outdated(costs.pool).count() as u32;
+            advert.ending = costs.pool.of(&self.containers).filter(|(_, it)| is_ending(it)).count() as u32;
+            advert.is_losing = self.warmth.is_losing(costs.now);
         }
         if advert.warm > 0 {
             advert.run_ms = self.advertised_run_ms(costs.now, costs.pool);

@@ -3,7 +3,7 @@
 
 use crate::config::Config;
 use crate::ids::ActionId;
-use crate::node::services::workers::{missing_workers, wait_for_turn_us};
+use crate::node::services::workers::Upkeep;
 use crate::node::{Action, Node, Timer};
 use crate::parts::pool::ContainerPool;
 use crate::parts::warming::Place;
@@ -11,6 +11,8 @@ use crate::time::{Micros, SECOND, Time};
 
 /// The pause before a lost container is replaced doubles up to this, so that failing code or a full node costs little.
 const MAX_BACKOFF_US: Micros = 60 * SECOND;
+/// A loss counts for so long beyond its backoff. By then the next container has shown whether it lasts.
+const LOSS_COUNTS_US: Micros = 30 * SECOND;
 
 /// This node's part in keeping an action warm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -19,8 +21,7 @@ pub(in crate::node) struct Warmth {
     backoff: Option<Backoff>,
     pub(in crate::node) is_armed: bool,
     asked: Option<Wanted>,
-    /// How many instances of a worker the mesh lacks, and since when.
-    missing: Option<(u32, Time)>,
+    pub(in crate::node) upkeep: Upkeep,
     /// A start on request has failed, so no other is made before then.
     pub(in crate::node) declines_until: Option<Time>,
 }
@@ -44,10 +45,8 @@ impl Warmth {
         self.asked.filter(|wanted| now < wanted.until).map_or(0, |wanted| wanted.containers)
     }
 
-    /// Returns since when that many have been missing.
-    pub(in crate::node) fn note_missing(&mut self, missing: u32, now: Time) -> Time {
-        self.missing.take_if(|(before, _)| *before != missing);
-        self.missing.get_or_insert((missing, now)).1
+    pub(in crate::node) fn is_losing(&self, now: Time) -> bool {
+        self.backoff.is_some_and(|backoff| now.since(backoff.until) < LOSS_COUNTS_US)
     }
 
     pub(in crate::node) fn start_failed(&mut self, now: Time, cfg: &Config) {
@@ -93,12 +92,10 @@ impl Node {
         let share = if action.trial.is_some() {
             1
         } else if action.spec.constraints.workload.stays_on() {
-            // This node keeps the workers that it has, and one more when its turn has come.
-            let own = action.staying(&self.pool).count() as u32;
-            let missing = missing_workers(action, self.copies());
-            let wait_us = (missing > 0).then(|| wait_for_turn_us(action, missing, self.starts())).flatten();
-            let since = self.actions.get_mut(name).map_or(self.now, |it| it.warmth.note_missing(missing, self.now));
-            own + u32::from(wait_us.is_some_and(|us| self.now.since(since) >= us))
+            let mut upkeep = action.warmth.upkeep;
+            let share = upkeep.share(action, self.starts());
+            self.actions.change(name, |action| action.warmth.upkeep = upkeep);
+            share
         } else {
             let shares = self.hosts().warm_shares(action, true);
             shares.iter().find(|(node, _)| **node == self.id).map_or(0, |(_, share)| *share)

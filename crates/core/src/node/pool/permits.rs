@@ -36,6 +36,7 @@ struct VictimRank {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Sheddable {
     has_local_data: bool,
+    is_current: bool,
     is_used: bool,
     idle_since: Time,
     number: u64,
@@ -168,6 +169,7 @@ impl Node {
         let own = own.filter_map(|number| Some((self.pool.get(*number)?, *number)));
         let mut own = Vec::from_iter(own.map(|(c, number)| Sheddable {
             has_local_data: c.has_local_data,
+            is_current: !self.actions.is_outdated(c),
             is_used: !c.unused(),
             idle_since: c.idle_since,
             number,

@@ -57,8 +57,21 @@ impl Placement<'_> {
             (rank, room.ready_mb, name)
         });
         let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
-        nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == *self.hosts.id)));
+        nodes.sort_by_key(|(rank, name)| {
+            let succeeds = rank.fit == Fit::Ready && self.has_instance_to_replace(name, spec);
+            Reverse((rank.has_runtime, rank.has_room, rank.preference, succeeds, *rank, **name == *self.hosts.id))
+        });
         nodes.into_iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// At such a node, the trial's container takes the place of one of several instances.
+    fn has_instance_to_replace(&self, node: &NodeId, new: &ActionSpec) -> bool {
+        let Some(old) = self.costs.actions.get(&new.action).filter(|_| new.constraints.keeps_several()) else {
+            return false;
+        };
+        let advert =
+            if node == self.hosts.id { Some(old.advert(self.costs)) } else { self.peers.advert(node, old.hash) };
+        advert.is_some_and(|advert| advert.warm > 0 || advert.outdated > 0)
     }
 
     /// How many containers of a new revision each node starts before it is published, if `tried_on` makes the trial. They
