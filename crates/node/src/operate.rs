@@ -8,6 +8,7 @@ mod events;
 pub mod faults;
 mod incidents;
 mod inject;
+mod instances;
 mod limits;
 mod local_data;
 pub(crate) mod overview;

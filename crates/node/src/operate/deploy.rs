@@ -88,12 +88,14 @@ impl Operations {
             Some(_) => ("updated", self.try_and_publish(draft, trial, force).await?),
             None => ("created", self.try_and_publish(draft, trial, force).await?),
         };
+        Box::pin(self.await_instances(&published.entry)).await?;
         Ok(self.deployed(outcome, published, before.as_deref()).await)
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
     pub(crate) async fn restart(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
         let published = self.try_and_publish(draft, Trial::Start, force).await?;
+        Box::pin(self.await_instances(&published.entry)).await?;
         Ok(self.deployed("restarted", published, None).await)
     }
 
