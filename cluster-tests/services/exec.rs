@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdin, Stdio};
 
 use nix::sys::signal::Signal;
 
-use super::{SERVER, Site};
+use super::{HOST, SERVER, Site, read_until};
 use crate::support::user::User;
 use crate::support::{Hosts, Plan, expect_words, until};
 
@@ -214,6 +214,23 @@ fn a_command_wakes_its_container_and_has_its_folder_variables_volume_and_network
     let script = "ls; echo $GREETING; cat $EMBERMESH_VOLUME/count; curl -s localhost:$PORT/count";
     assert_eq!(site.user.types(0, &format!("echo '{script}' | embermesh exec web")), "server.py\nhello\nx2");
     site.await_line("key host runs a shell");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_command_gets_into_a_container_whose_slots_are_all_taken_and_ends_with_it() {
+    let site = Site::at_first_of_two("--instances 1 --concurrency 1");
+    let mut stream = site.send(1, &format!("GET /events HTTP/1.1\r\nHost: {HOST}\r\n\r\n"));
+    read_until(&mut stream, "\r\n\r\n");
+    let id = site.mesh[1].containers()[0]["container_id"].take();
+    for options in ["", "--api $n2", &format!("--api $n2 --container {id}")] {
+        assert_eq!(site.user.types(0, &format!("timeout 30 embermesh exec web {options} -- echo in")), "in\n");
+    }
+    let (mut caller, count) = begin_stubborn(&site.user, "embermesh exec web --api $n2");
+    assert_eq!(site.mesh[1].containers()[0]["busy"], 1);
+    site.user.types(0, "embermesh action restart web");
+    assert_eq!(caller.wait().unwrap().code(), Some(5));
+    until("no process is left", || count() == 0);
 }
 
 #[test]

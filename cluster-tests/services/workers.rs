@@ -68,13 +68,33 @@ fn workers_stay_when_a_node_joins_move_in_a_drain_and_return_after_a_loss() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_worker_that_ends_starts_again_and_one_that_ends_at_once_is_not_deployed() {
+fn a_worker_that_ends_starts_again_and_one_that_crashes_soon_is_not_deployed() {
     let site = Site::start(Plan::nodes(1));
     let said = site.user.types(1, "embermesh deploy web --name jobs --worker --run 'echo no broker; exit 1'");
     expect_words(&said, &["does not start", "no broker"]);
+    let said = site.user.types(1, "embermesh deploy web --name jobs --worker --run 'sleep 4; echo no queue; exit 3'");
+    expect_words(&said, &["not deployed", "no queue", "exit code 3"]);
     site.user.types(0, "embermesh deploy web --name jobs --worker --run 'sleep 4'");
     let first = site.await_workers(1);
     until("another has started", || site.await_workers(1) != first);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_update_keeps_most_instances_running_and_its_command_returns_when_all_are_new() {
+    let site = Site::start(Plan::nodes(2));
+    let running = || Vec::from_iter(site.containers_of("web").into_iter().filter(|it| it["state"] == "warm"));
+    site.deploy("--always-on --instances 4 --memory 128");
+    let old = running();
+    assert_eq!(old.len(), 4);
+    std::thread::scope(|scope| {
+        let update = scope.spawn(|| site.deploy("--env NEW=1"));
+        until("the command has returned", || {
+            assert!(running().len() >= 2);
+            update.is_finished()
+        });
+    });
+    assert_eq!(running().iter().filter(|it| it["revision"] != old[0]["revision"]).count(), 4);
 }
 
 #[test]

@@ -66,7 +66,7 @@ use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::Kind;
 use parking_lot::Mutex;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::time::Instant;
 
 use self::checks::HostChecks;
@@ -120,6 +120,8 @@ pub(crate) struct LocalContainer {
     /// It has no server whose readiness could be checked.
     is_one_off: AtomicBool,
     one_off: OnceLock<Weak<commands::OneOff>>,
+    /// Bounds the commands that run in it without a slot.
+    guests: Arc<Semaphore>,
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
     reported_swap_mb: AtomicU32,
@@ -374,6 +376,7 @@ impl Containers {
             has_refused: AtomicBool::default(),
             is_one_off: AtomicBool::default(),
             one_off: OnceLock::new(),
+            guests: Arc::new(Semaphore::new(commands::MOST_GUESTS)),
             is_waking: AtomicBool::default(),
             reported_swap_mb: AtomicU32::default(),
             requests: AtomicU64::default(),
@@ -658,15 +661,17 @@ impl Containers {
         }
     }
 
-    fn on_death(&self, id: &str, reason: String) {
+    fn on_death(self: &Arc<Self>, id: &str, reason: String) {
         let number = id.parse::<ContainerId>().ok().map(|id| id.number);
         let reason =
             number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
         tracing::warn!(container = %id, %reason, "a container ended by itself");
         if let Some(container) = number {
-            self.table.note_end(container, reason);
+            self.table.note_end(container, reason.clone());
             self.note_crash(container);
-            self.context.step(Input::ContainerDied { container });
+            if !self.spawn_trial_failure(container, reason) {
+                self.context.step(Input::ContainerDied { container });
+            }
         }
     }
 }

@@ -289,9 +289,9 @@ impl Services {
         }
     }
 
-    /// Hangs up on a response that opens a stream for which there is no seat.
+    /// Hangs up on a response that opens a stream for which there is no seat. An operator's command needs none.
     fn seat_stream(&self, namespace: &str, sent: Sent, slot: &mut Slot) -> Sent {
-        if matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
+        if !slot.runs_command && matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
             slot.seat = Some(self.seats.take(namespace).ok_or_else(|| {
                 let why = "the node has no room for more WebSockets, event streams and connections of this namespace; try later";
                 self.context.telemetry().refused(namespace, "", "streams", &why);

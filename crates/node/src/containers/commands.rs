@@ -5,13 +5,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use embermesh_core::placement::WorkloadKind;
-use embermesh_core::{ActionSpec, Input, Revision};
+use embermesh_core::{ActionId, ActionSpec, ContainerId, Input, Revision};
 use embermesh_engine::{ContainerSpec, EngineError};
 use embermesh_http::Stream;
 use embermesh_http::exec::{Command, MOST_FRAME_BYTES};
 use embermesh_types::text::shortened;
 use tokio::io::{AsyncWriteExt as _, DuplexStream, copy, sink, split};
-use tokio::time::timeout;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{sleep, timeout};
 
 use super::Containers;
 use crate::actions::registry::entity::Action;
@@ -20,6 +21,36 @@ use crate::context::Context;
 /// How long a container stays awake for the processes of a command to be ended.
 const HANG_UP_PATIENCE: Duration = Duration::from_secs(30);
 const MOST_LOGGED_CHARS: usize = 200;
+/// Of one container.
+pub(super) const MOST_GUESTS: usize = 8;
+const GUEST_LOOKS_EVERY: Duration = Duration::from_millis(250);
+
+/// A command's stay in a container in which it has got no slot. It is no run, so it keeps the container as a busy program does.
+pub(crate) struct Guest {
+    pub(crate) container: u64,
+    service: ActionId,
+    context: Arc<Context>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Guest {
+    /// Returns when the container has to end or to pause, or its node drains.
+    pub(crate) async fn dismissal(&self) {
+        while self.is_welcome() {
+            sleep(GUEST_LOOKS_EVERY).await;
+        }
+    }
+
+    fn is_welcome(&self) -> bool {
+        self.context.driver().look(|core| core.inventory().open_to_commands(&self.service)).contains(&self.container)
+    }
+}
+
+impl Drop for Guest {
+    fn drop(&mut self) {
+        self.context.step(Input::BusyEnded { container: self.container });
+    }
+}
 
 /// A container without a server. Dropping this removes it, and lets a server start again that had to give it the volume.
 pub(crate) struct OneOff {
@@ -57,6 +88,19 @@ impl Containers {
             drop(one_off);
         });
         Ok(Box::new(near))
+    }
+
+    /// `None` if no such container is warm here, or each has all its guests.
+    pub(crate) fn admit_guest(&self, service: &ActionId, wanted: Option<&ContainerId>) -> Option<Guest> {
+        let open = self.context.driver().look(|core| core.inventory().open_to_commands(service));
+        let is_wanted = |number: &u64| wanted.is_none_or(|id| *id == self.context.identity().container_id(*number));
+        open.into_iter().filter(is_wanted).find_map(|container| {
+            let permit = self.get(container)?.guests.clone().try_acquire_owned().ok()?;
+            self.context.step(Input::BusyBegan { container });
+            let guest = Guest { container, service: service.clone(), context: self.context.clone(), _permit: permit };
+            // Its pause may have begun since the first look.
+            guest.is_welcome().then_some(guest)
+        })
     }
 
     /// If the service has a volume, its server stops first, as in a deployment.

@@ -1,12 +1,16 @@
-//! Notices the services whose containers keep ending by themselves, or failing to start.
+//! Notices the services whose containers keep ending by themselves, or failing to start, and the workers that end in their trial.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::{ActionId, Revision};
+use embermesh_core::input::StartFailure;
+use embermesh_core::{ActionId, Input, Revision};
+use embermesh_proto::v1::TrialReply;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Containers;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
 
@@ -18,6 +22,23 @@ const MOST_KEPT: usize = 1024;
 /// The oldest first.
 #[derive(Default)]
 pub(crate) struct Crashes(Mutex<VecDeque<(Instant, ActionId, Revision)>>);
+
+impl Containers {
+    /// A worker's trial goes on after its start, and fails if it crashes meanwhile. Returns false for any other end.
+    pub(super) fn spawn_trial_failure(self: &Arc<Self>, container: u64, reason: String) -> bool {
+        let trial = self.context.driver().look(|core| core.inventory().trial_of_worker(container));
+        let Some(trial) = trial.filter(|_| !is_clean_exit(&reason)) else { return false };
+        let containers = self.clone();
+        tokio::spawn(async move {
+            let logs = containers.start_logs(container).await;
+            let error = format!("The worker ended within seconds of its start: {reason}");
+            containers.trials.note_failure(&trial, container, Ok(TrialReply { error, logs, ..TrialReply::default() }));
+            containers.context.step(Input::ContainerFailed { container, failure: StartFailure::Init });
+            containers.trials.take_failure(&trial, container);
+        });
+        true
+    }
+}
 
 impl Crashes {
     /// Counts only for a service.
@@ -47,4 +68,9 @@ impl Crashes {
         counts.retain(|_, count| *count >= LEAST_CRASHES);
         counts
     }
+}
+
+/// A worker may do its jobs, exit with 0 and be started again. An engine tells of an image's status, and a proxy of its command's.
+fn is_clean_exit(reason: &str) -> bool {
+    reason.split(';').next() == Some("exit status 0") || reason.contains("the action's process ended: exit code 0")
 }

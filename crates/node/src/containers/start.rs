@@ -300,7 +300,7 @@ impl Containers {
     }
 
     /// The last lines that a container printed while it loaded.
-    async fn start_logs(&self, container: u64) -> Vec<String> {
+    pub(super) async fn start_logs(&self, container: u64) -> Vec<String> {
         let Some(local) = self.get(container) else { return Vec::new() };
         tokio::time::sleep(START_LOGS_DELAY).await;
         let lines = local.log.take_own();

@@ -1,33 +1,46 @@
 //! The path of a command. It gets a slot as a request does, and goes on as a WebSocket would.
 //!
 //! A fresh container needs no lease: the node that would try a new revision starts it, and gives the command its slot.
+//!
+//! Clients may hold all slots for good, and then the operator has to get in to end that. So a command that has waited for a
+//! moment becomes a *guest*: it runs in a warm container without a slot, at this node or at an owner that it asks.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use embermesh_core::{ContainerId, Input, NodeId};
+use embermesh_core::{ActionId, ContainerId, Input, NodeId};
 use embermesh_engine::EngineError;
 use embermesh_http::Stream;
 use embermesh_http::exec::{Command, Size, Terminal};
 use embermesh_proto::v1;
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::holder::read_reply;
 use super::pump::Tunnel;
+use super::report::Report;
 use super::slot::Slot;
 use super::sticky::Tokens;
 use super::wire::Sender;
 use super::{Errand, Error, Offer, Rest, Sent, Services, queue};
 use crate::actions::registry::entity::Action;
 use crate::containers::UpSince;
-use crate::containers::commands::OneOff;
+use crate::containers::commands::{Guest, OneOff};
 use crate::driver::Assignment;
+use crate::invoke::invocation::InvokeError;
 use crate::leases::run_patience;
 use crate::tenants::Ticket;
 
 /// What the list of a service's requests shows for a command.
 const METHOD: &[u8] = b"EXEC";
+/// How long a command waits for a slot before it tries to be a guest. That doubles with each try.
+const SLOT_PATIENCE: Duration = Duration::from_millis(500);
+const MOST_SLOT_PATIENCE: Duration = Duration::from_secs(4);
+const MOST_OWNERS_ASKED: usize = 3;
+/// How long an engine may take to begin a guest's command.
+const GUEST_START: Duration = Duration::from_secs(30);
 
 pub(crate) struct Exec {
     pub(crate) command: Command,
@@ -46,15 +59,16 @@ pub(crate) enum Target {
 /// A command that has begun. Dropping it hangs up.
 pub(crate) struct Session {
     program: Tunnel,
-    /// `None` if a peer has started a fresh container.
+    /// `None` for a guest, or if a peer has started a fresh container.
     slot: Option<Slot>,
+    guest: Option<Guest>,
     _one_off: Option<Arc<OneOff>>,
-    /// That of a fresh container. In any other the slot is charged.
+    /// That of a fresh container or a guest. Otherwise the slot is charged.
     charge: Option<Charge>,
 }
 
 struct Charge {
-    ticket: Ticket,
+    ticket: Arc<Ticket>,
     memory_mb: u64,
     since: Instant,
 }
@@ -67,23 +81,92 @@ impl Drop for Charge {
 
 impl Services {
     pub(crate) async fn exec(&self, action: &Arc<Action>, exec: Exec) -> Result<Session, Error> {
-        let ticket = self.admit(action, 0).await?;
+        let ticket = self.admit(action, 0).await?.map(Arc::new);
         let is_fresh = matches!(exec.target, Target::Fresh);
         let mut offer = Box::new(exec).offer();
-        if is_fresh {
-            let mut session = match self.node_for_one_off(action)? {
+        let mut session = if is_fresh {
+            match self.node_for_one_off(action)? {
                 node if node == *self.context.id() => self.exec_alone(action, &offer).await,
                 node => self.exec_alone_at(&node, action, &offer).await,
-            }?;
-            let memory_mb = action.limits.memory;
-            session.charge = ticket.map(|ticket| Charge { ticket, memory_mb, since: Instant::now() });
-            return Ok(session);
+            }?
+        } else {
+            let mut report = self.report(action, &mut offer.head);
+            let entered = Box::pin(self.enter(action, &offer, ticket.clone(), &mut report)).await;
+            let session = entered.inspect_err(|error| report.fail(error))?;
+            report.answer(StatusCode::SWITCHING_PROTOCOLS);
+            session
+        };
+        let memory_mb = action.limits.memory;
+        let uncharged = ticket.filter(|_| is_fresh || session.slot.is_none());
+        session.charge = uncharged.map(|ticket| Charge { ticket, memory_mb, since: Instant::now() });
+        Ok(session)
+    }
+
+    /// Waits for a slot, which wakes or starts a container. If none comes soon, the command becomes a guest.
+    async fn enter(
+        &self,
+        action: &Arc<Action>,
+        offer: &Offer,
+        ticket: Option<Arc<Ticket>>,
+        report: &mut Report,
+    ) -> Result<Session, Error> {
+        let activation = report.activation;
+        let mut dispatch = pin!(self.dispatch(action, offer, Tokens::default(), ticket, report));
+        let mut patience = SLOT_PATIENCE;
+        let dispatched = loop {
+            if let Ok(dispatched) = timeout(patience, &mut dispatch).await {
+                break dispatched;
+            }
+            patience = (2 * patience).min(MOST_SLOT_PATIENCE);
+            // The dispatch is not polled meanwhile, so the command can't run twice.
+            if self.context.driver().look(|core| core.activations().is_queued(activation))
+                && let Some(session) = self.exec_as_guest(action, offer).await?
+            {
+                return Ok(session);
+            }
+        };
+        match dispatched {
+            Ok((response, slot)) => Session::new(Some(response), Some(slot), None),
+            Err(
+                error @ (Error::NoContainer(_)
+                | Error::Refused(InvokeError::QueueFull { .. } | InvokeError::NoCapacity { .. })),
+            ) => self.exec_as_guest(action, offer).await?.ok_or(error),
+            Err(error) => Err(error),
         }
-        let mut report = self.report(action, &mut offer.head);
-        let dispatched = self.dispatch(action, &offer, Tokens::default(), ticket.map(Arc::new), &mut report).await;
-        let (response, slot) = dispatched.inspect_err(|error| report.fail(error))?;
-        report.answer(response.status());
-        Session::new(Some(response), Some(slot), None)
+    }
+
+    /// `None` if the command has not run, since no node has taken it.
+    async fn exec_as_guest(&self, action: &Arc<Action>, offer: &Offer) -> Result<Option<Session>, Error> {
+        let spec = self.actions.catalog().spec(action);
+        let Some(exec) = offer.exec() else { return Ok(None) };
+        if let Some(session) = self.host_guest(&spec.action, exec).await? {
+            return Ok(Some(session));
+        }
+        let owners = match exec.container() {
+            Some(wanted) => vec![wanted.owner.clone()],
+            None => {
+                let owners = self.context.driver().look(|core| core.owners_with_data(&spec));
+                owners.into_iter().map(|(node, _)| node).collect()
+            }
+        };
+        let guest_of = format!("{}/{}", action.namespace, action.name);
+        let container = exec.container().map(ToString::to_string).unwrap_or_default();
+        let command = v1::ProxyCommand { guest_of, container, ..exec.to_message() };
+        for node in owners.iter().filter(|node| self.membership.peers().is_live(node)).take(MOST_OWNERS_ASKED) {
+            if let Some(session) = self.exec_at(node, command.clone(), offer, GUEST_START).await? {
+                return Ok(Some(session));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs the command in one of this node's containers, without a slot.
+    pub(super) async fn host_guest(&self, service: &ActionId, exec: &Exec) -> Result<Option<Session>, Error> {
+        let Some(guest) = self.containers.admit_guest(service, exec.container()) else { return Ok(None) };
+        let begun = timeout(GUEST_START, self.exec_in(guest.container, exec)).await;
+        let begun = begun.map_err(|_| Error::Failed(format!("its container did not answer within {GUEST_START:?}")))?;
+        let Some(response) = begun? else { return Ok(None) };
+        Ok(Some(Session { guest: Some(guest), ..Session::new(Some(response), None, None)? }))
     }
 
     /// The core prefers the container that a command names, but gives it another once that has gone.
@@ -133,18 +216,32 @@ impl Services {
     }
 
     async fn exec_alone_at(&self, node: &NodeId, action: &Arc<Action>, offer: &Offer) -> Result<Session, Error> {
-        let unreachable = || Error::NotRun(format!("node {node} can't be reached"));
-        let peer = self.membership.peers().proxy_client(node).ok_or_else(unreachable)?;
-        let (response, stream) = peer.open_stream().await.map_err(|_| unreachable())?;
         let fresh_of = format!("{}/{}", action.namespace, action.name);
-        let command = offer.exec().map(|exec| v1::ProxyCommand { fresh_of, ..exec.to_message() });
+        let command = v1::ProxyCommand { fresh_of, ..offer.exec().map(Exec::to_message).unwrap_or_default() };
+        match self.exec_at(node, command, offer, self.containers.trial_patience(action)).await {
+            Err(Error::Failed(why)) => Err(Error::NotRun(format!("on node {node}, {why}"))),
+            session => session?.ok_or_else(|| Error::NotRun(format!("node {node} can't be reached"))),
+        }
+    }
+
+    /// Sends a command that needs no lease. `None` if the node can't be reached, or refuses it.
+    async fn exec_at(
+        &self,
+        node: &NodeId,
+        command: v1::ProxyCommand,
+        offer: &Offer,
+        patience: Duration,
+    ) -> Result<Option<Session>, Error> {
+        let Some(peer) = self.membership.peers().proxy_client(node) else { return Ok(None) };
+        let Ok((response, stream)) = peer.open_stream().await else { return Ok(None) };
         let mut sender = Sender(stream);
-        sender.message(&v1::ProxyRequest { command, ..Default::default() }, None).map_err(|_| unreachable())?;
-        let patience = run_patience(&self.context, self.containers.trial_patience(action));
+        if sender.message(&v1::ProxyRequest { command: Some(command), ..Default::default() }, None).is_err() {
+            return Ok(None);
+        }
         let mut up_since = UpSince::default();
-        match timeout(patience, read_reply(response, sender, offer, Arc::default(), &mut up_since)).await {
-            Ok(Ok((_, Err(Error::Failed(why))))) => Err(Error::NotRun(format!("on node {node}, {why}"))),
-            Ok(Ok((_, sent))) => Session::new(sent?, None, None),
+        let reply = read_reply(response, sender, offer, Arc::default(), &mut up_since);
+        match timeout(run_patience(&self.context, patience), reply).await {
+            Ok(Ok((_, sent))) => sent?.map(|response| Session::new(Some(response), None, None)).transpose(),
             _ => Err(Error::NodeGone),
         }
     }
@@ -175,22 +272,26 @@ impl Exec {
             rows: size.rows.into(),
             columns: size.columns.into(),
         });
-        v1::ProxyCommand { words, terminal, key: self.key.clone(), fresh_of: String::new() }
+        v1::ProxyCommand { words, terminal, key: self.key.clone(), ..Default::default() }
     }
 
-    pub(super) fn from_message(v1::ProxyCommand { words, terminal, key, .. }: v1::ProxyCommand) -> Self {
+    pub(super) fn from_message(
+        v1::ProxyCommand { words, terminal, key, fresh_of, container, .. }: v1::ProxyCommand,
+    ) -> Self {
         let terminal = terminal.map(|v1::ProxyTerminal { name, rows, columns }| Terminal {
             name,
             size: Size { rows: rows.try_into().unwrap_or(0), columns: columns.try_into().unwrap_or(0) },
         });
-        Self { command: Command { words, terminal }, key, target: Target::Any }
+        let target =
+            if fresh_of.is_empty() { container.parse().map_or(Target::Any, Target::Container) } else { Target::Fresh };
+        Self { command: Command { words, terminal }, key, target }
     }
 }
 
 impl Session {
     fn new(response: Option<Response<Rest>>, slot: Option<Slot>, one_off: Option<Arc<OneOff>>) -> Result<Self, Error> {
         match response.map(Response::into_body) {
-            Some(Rest::Tunnel(program)) => Ok(Self { program, slot, _one_off: one_off, charge: None }),
+            Some(Rest::Tunnel(program)) => Ok(Self { program, slot, guest: None, _one_off: one_off, charge: None }),
             _ => Err(container_ended()),
         }
     }
@@ -201,12 +302,19 @@ impl Session {
     }
 
     pub(super) async fn join(self, caller: Tunnel) {
-        match self.slot {
-            Some(slot) => {
+        match (self.slot, self.guest) {
+            (Some(slot), _) => {
                 let moved = slot.moved();
                 slot.until_end(caller.join(self.program, &moved)).await;
             }
-            None => drop(caller.join(self.program, &Notify::new()).await),
+            (None, Some(guest)) => {
+                let moved = Notify::new();
+                tokio::select! {
+                    _ = caller.join(self.program, &moved) => {}
+                    () = guest.dismissal() => {}
+                }
+            }
+            (None, None) => drop(caller.join(self.program, &Notify::new()).await),
         }
     }
 }

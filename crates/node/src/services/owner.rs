@@ -22,7 +22,7 @@ use super::pump::{Sink, Tunnel, pump};
 use super::slot::Slot;
 use super::upload::Upload;
 use super::wire::{self, Receiver, Replies};
-use super::{Errand, Error, Exec, Offer, Rest, Sent, Services, relay};
+use super::{Errand, Error, Exec, Offer, Rest, Sent, Services, Target, relay};
 use crate::peers::net::{Accepted, Caller};
 use crate::peers::run_frame::Decoder;
 use crate::peers::{cluster, convert, proxy};
@@ -39,8 +39,8 @@ struct Holder {
 
 enum Asked {
     Run(Run),
-    /// A container of that service for one command, which needs no lease.
-    OneOff(ActionId),
+    /// A command for that service which needs no lease: it gets a fresh container, or is a guest.
+    Command(ActionId),
 }
 
 impl Services {
@@ -63,8 +63,8 @@ impl Services {
             Ok((Asked::Run(run), offer, incoming)) => {
                 self.serve_request(run, offer, incoming, Replies::Unopened(respond)).await
             }
-            Ok((Asked::OneOff(service), offer, incoming)) => {
-                Box::pin(self.serve_one_off(&service, offer, incoming, Replies::Unopened(respond))).await
+            Ok((Asked::Command(service), offer, incoming)) => {
+                Box::pin(self.serve_command(&service, offer, incoming, Replies::Unopened(respond))).await
             }
             Err(error) => {
                 respond.send_reset(Reason::REFUSED_STREAM);
@@ -90,13 +90,14 @@ impl Services {
         }
         let mut receiver = Receiver::new(stream.into_body());
         let request: v1::ProxyRequest = timeout(FIRST_MESSAGE, receiver.message()).await??;
-        let fresh_of = request.command.as_ref().and_then(|command| command.fresh_of.split_once('/'));
-        let fresh_of = fresh_of.map(|(namespace, name)| ActionId::new(namespace, name));
+        let unleased =
+            request.command.as_ref().and_then(|it| it.fresh_of.split_once('/').or(it.guest_of.split_once('/')));
+        let unleased = unleased.map(|(namespace, name)| ActionId::new(namespace, name));
         let exec = request.command.map(|command| Box::new(Exec::from_message(command)));
-        if let Some(service) = fresh_of {
+        if let Some(service) = unleased {
             authorize(self.keyring.as_deref(), Some(&holder.caller), &AnyMember)?;
             let offer = exec.ok_or("the request has no command")?.offer();
-            return Ok((Asked::OneOff(service), offer, receiver.into_body(None)));
+            return Ok((Asked::Command(service), offer, receiver.into_body(None)));
         }
         let decoded = holder.decoder.lock().decode(request.run);
         let (run, activation) = decoded.inspect_err(|_| self.context.metrics().malformed_calls.add())?;
@@ -112,7 +113,7 @@ impl Services {
         Ok((Asked::Run(run), Offer { head, upload, errand }, incoming))
     }
 
-    async fn serve_one_off(
+    async fn serve_command(
         &self,
         service: &ActionId,
         offer: Offer,
@@ -120,14 +121,18 @@ impl Services {
         mut replies: Replies,
     ) -> Result<(), BodyError> {
         let start = async {
+            if let Some(exec) = offer.exec().filter(|exec| !matches!(exec.target, Target::Fresh)) {
+                return self.host_guest(service, exec).await;
+            }
             self.actions.look_up_at_peers(service.namespace(), service.name()).await;
             let action = self.actions.registry().get_as(service.namespace(), service.name());
-            self.exec_alone(&action.map_err(|error| Error::NotRun(error.to_string()))?, &offer).await
+            self.exec_alone(&action.map_err(|error| Error::NotRun(error.to_string()))?, &offer).await.map(Some)
         };
         let started = tokio::select! {
             started = start => started,
             () = replies.closed() => return Err("the holder hung up".into()),
         };
+        let Some(started) = started.transpose() else { return refuse(replies, RunRefusal::UnknownContainer) };
         let mut sender = replies.open()?;
         match started {
             Ok(session) => {

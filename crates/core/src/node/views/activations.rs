@@ -33,6 +33,11 @@ pub struct Activations<'n> {
 }
 
 impl Activations<'_> {
+    /// Whether an own activation waits for a slot, and so has not been sent anywhere.
+    pub fn is_queued(&self, id: ActivationId) -> bool {
+        self.backlog.get(id).is_some_and(|activation| activation.is_queued())
+    }
+
     /// Own activations that have not ended, the highest id first: of those ids, at most `most` that `wanted` chooses.
     pub fn unfinished(
         &self,

@@ -11,6 +11,7 @@ use crate::output::IntentNotice;
 use crate::parts::heard_intents::HeardIntents;
 use crate::parts::held_leases::{HeldLeases, LeaseKey};
 use crate::parts::pool::ContainerPool;
+use crate::placement::WorkloadKind;
 use crate::time::{Micros, Time};
 
 /// The most containers of each kind, with and without requests, whose processor time is measured.
@@ -176,6 +177,22 @@ impl<'n> Inventory<'n> {
     /// Whether the service is in a hold: a switch without a trial.
     pub fn holds(&self, name: &ActionId) -> bool {
         self.actions.is_held(name)
+    }
+
+    /// The trial of a worker's container that has started, and is not promoted yet.
+    pub fn trial_of_worker(&self, number: u64) -> Option<ActionId> {
+        let container = self.pool.get(number).filter(|it| it.workload == WorkloadKind::Worker)?;
+        (container.state() == Lifecycle::Warm && container.action.is_on_trial()).then(|| container.action.clone())
+    }
+
+    /// The service's containers in which a command may run without a slot, the newest first. It has to end when its container is no
+    /// longer among them.
+    pub fn open_to_commands(self, service: &ActionId) -> Vec<u64> {
+        let Some(action) = self.actions.get(service).filter(|_| !self.drain.is_active()) else { return Vec::new() };
+        let open = self.pool.of(&action.containers).filter(|(_, it)| it.takes_work() && !it.is_ending());
+        let mut numbers = Vec::from_iter(open.map(|(number, _)| number));
+        numbers.reverse();
+        numbers
     }
 
     fn container_id(&self, number: u64) -> ContainerId {
