@@ -19,6 +19,11 @@ class Talk(socketserver.StreamRequestHandler):
     def say(self, text):
         self.wfile.write(f"{text}\n".encode())
 
+    def expire(self, seconds):
+        # Linux would not count a pause for this kind of wait.
+        select.select([], [], [], seconds)
+        self.request.shutdown(socket.SHUT_RDWR)
+
     def handle(self):
         self.say(f"hello {INSTANCE}")
         for line in self.rfile:
@@ -37,7 +42,7 @@ class Talk(socketserver.StreamRequestHandler):
             elif verb == "later":
                 threading.Timer(float(rest), self.say, ["news"]).start()
             elif verb == "expire":
-                threading.Timer(float(rest), self.request.shutdown, [socket.SHUT_RDWR]).start()
+                threading.Thread(target=self.expire, args=[float(rest)]).start()
             elif verb == "lock":
                 LOCK.acquire()
             elif verb == "unlock":

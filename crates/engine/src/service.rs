@@ -2,7 +2,7 @@
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
 //! - `greeting`: asks a database whether it takes clients yet.
-//! - `arrivals`: notices bytes for a paused one.
+//! - `arrivals`: notices bytes for a paused one, and `timeouts` makes the pause count for its timers.
 //! - `hurry`: tells when a start is plainly broken, and `error_page` what its server says.
 //! - `pool`: the connections to it; `socket` keeps an early answer.
 
@@ -15,6 +15,7 @@ pub(crate) mod server;
 mod socket;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeouts;
 
 use std::fmt;
 use std::path::PathBuf;

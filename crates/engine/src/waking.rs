@@ -37,7 +37,7 @@ pub(crate) fn let_catch_up(pids: &[i32]) {
     }
 }
 
-fn threads_of(pid: &i32) -> impl Iterator<Item = PathBuf> + use<> {
+pub(crate) fn threads_of(pid: &i32) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 

@@ -29,6 +29,7 @@ use crate::last_lines::LastLines;
 use crate::network::internal;
 use crate::network::siblings::{self, Listener};
 use crate::service::server::{HardStop, Server};
+use crate::service::timeouts;
 use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
 
 /// Timeout of `remove`: that for killing its processes, plus time to delete the folder.
@@ -168,12 +169,22 @@ impl Container {
 
     pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {
         self.server.iter().for_each(Server::close_idle);
+        let container = self.clone();
         // The watcher passes frozen containers by.
-        self.clone().with_control(move |control| control.pause().inspect(|_| self.tell_of_kills())).await
+        let note_freeze = move |_: &u64| {
+            self.server.iter().for_each(Server::note_freeze);
+            self.tell_of_kills();
+        };
+        container.with_control(move |control| control.pause().inspect(note_freeze)).await
     }
 
     pub(super) async fn resume(self: Arc<Self>) -> Result<(), EngineError> {
-        self.clone().with_control(|control| Ok(control.resume()?)).await?;
+        let pause = self.server.as_ref().and_then(Server::take_pause);
+        let resume = move |control: &Control| {
+            pause.inspect(|pause| timeouts::shorten(&control.processes().unwrap_or_default(), *pause));
+            Ok(control.resume()?)
+        };
+        self.clone().with_control(resume).await?;
         if self.is_unchecked.swap(false, Ordering::Relaxed) { self.check_for_earlier_runs().await } else { Ok(()) }
     }
 

@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::SetOnce;
@@ -51,6 +52,8 @@ pub(crate) struct Server {
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
     pool: Arc<Pool>,
+    /// When its present pause took hold.
+    frozen_at: Mutex<Option<Instant>>,
     logs: Arc<dyn LogSink>,
     used: Arc<MemoryUse>,
 }
@@ -122,6 +125,7 @@ impl Server {
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
+            frozen_at: Mutex::default(),
             logs,
             used: Arc::default(),
         }
@@ -129,6 +133,15 @@ impl Server {
 
     pub(crate) fn set_place(&self, place: Place) {
         self.place.get_or_init(|| place);
+    }
+
+    pub(crate) fn note_freeze(&self) {
+        *self.frozen_at.lock() = Some(Instant::now());
+    }
+
+    /// How long it has been frozen, once for each pause.
+    pub(crate) fn take_pause(&self) -> Option<Duration> {
+        self.frozen_at.lock().take().map(|at| at.elapsed())
     }
 
     pub(crate) fn port(&self) -> Option<u16> {

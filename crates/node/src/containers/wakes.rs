@@ -21,8 +21,8 @@ use crate::peers::membership::Membership;
 
 /// The longest wait for a resume or a peer. The request or the backup then goes on without it.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The time in which a server closes its stale connections, and their clients hear of that.
-const TIME_TO_CLOSE: Duration = Duration::from_millis(100);
+/// A resume ends when the program has run its timers. This is the time in which its clients hear of the closes.
+const TIME_TO_CLOSE: Duration = Duration::from_millis(50);
 /// The time in which a service writes the files that are due.
 const TIME_TO_WRITE: Duration = Duration::from_secs(1);
 

@@ -17,6 +17,7 @@ use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
 use crate::memory::Held;
 use crate::service::Work;
+use crate::service::timeouts;
 use crate::waking::let_catch_up;
 
 /// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
@@ -62,6 +63,7 @@ impl Container {
         match self.change(&engine.api, id, true).await {
             Ok(()) => {
                 pausing.known = Some(true);
+                self.server.iter().for_each(|server| server.note_freeze());
                 if self.freezer.get().is_none() {
                     tokio::spawn(self.clone().find_freezer(engine.api.clone(), id.to_owned()));
                 }
@@ -112,12 +114,16 @@ impl Container {
         }
         self.account.release();
         self.want(&mut pausing, false);
+        let pause = self.server.as_ref().and_then(|server| server.take_pause());
         // The pause was deferred and never applied.
         if pausing.known == Some(false) {
             return Ok(());
         }
         let is_paused = pausing.known == Some(true);
         let freezer = self.freezer.get().filter(|freezer| is_paused && freezer.is_frozen());
+        if let Some((pause, meter)) = pause.zip(self.meter.get().cloned()).filter(|_| freezer.is_some()) {
+            tokio::task::spawn_blocking(move || timeouts::shorten(&meter.processes(), pause)).await.ok();
+        }
         pausing.known = None;
         let (container, engine) = (self.clone(), engine.clone());
         let mut changed = tokio::spawn(async move {
