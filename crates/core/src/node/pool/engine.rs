@@ -33,8 +33,8 @@ impl Node {
         if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
             return self.fail_container(number);
         }
-        if action.is_some_and(|action| self.is_outdated(number) || self.drains(&action.spec.action)) {
-            self.retire_or_keep(number);
+        if self.is_outdated(number) {
+            self.retire(number);
         }
         if self.memory().is_overfilled() {
             self.review_protection();
@@ -283,7 +283,7 @@ impl Node {
     /// Retires a warm or paused container without a round. Nothing more is granted or started on it, and it is removed
     /// when its last lease and run have ended. One that still loads may give way at once.
     pub(in crate::node) fn retire(&mut self, number: u64) {
-        if self.pool.get(number).is_some_and(|container| ends_while_loading(container, &self.actions, &self.drain))
+        if self.pool.get(number).is_some_and(|container| ends_while_loading(container, &self.actions))
             && let Some(container) = self.pool.get_mut(number)
         {
             container.ending.is_revoked = true;

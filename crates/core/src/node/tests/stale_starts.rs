@@ -47,17 +47,13 @@ fn a_start_gives_way_at_once_to_a_deletion() {
 }
 
 #[test]
-fn a_drain_ends_a_start_unless_a_request_has_no_other_node() {
-    let drain = || Input::DrainRequested { deadline_us: 30 * SECOND, force: false };
-    let (mut rig, container) = loading();
-    assert!(!removes(&rig.step(drain()), container));
-
+fn a_drain_lets_a_start_end() {
     let mut rig = Rig::new();
     let mut spec = with_secret();
     Arc::make_mut(&mut spec).constraints.min_warm = 1;
     let container = started(&[rig.step(Input::ActionChanged { spec }), rig.pass(SECOND)].concat()).unwrap();
     rig.created(container);
-    assert!(removes(&rig.step(drain()), container));
+    assert!(!removes(&rig.step(Input::DrainRequested { deadline_us: 30 * SECOND, force: false }), container));
 }
 
 #[test]
