@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::NamedTempFile;
 
 use super::{DEPLOY, HOST, SERVER, Site, read_until};
-use crate::support::{Plan, expect_words};
+use crate::support::{Plan, expect_words, until};
 
 /// The server exits if another holds its lock. It notes each start in the locked file.
 fn with_lock(plan: Plan) -> (Site, NamedTempFile) {
@@ -131,4 +131,20 @@ fn a_first_version_that_names_a_database_which_does_not_exist_soon_fails_with_th
         &said,
         &["it has printed: no database", "does nothing to get ready", "and says \"{", "DB_HOST names `bd.internal`"],
     );
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_deployment_takes_the_place_of_one_whose_server_hangs_and_gets_the_volume_as_it_was() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("--volume");
+    assert_eq!(site.about(1, "/count"), 1);
+    let hangs = "echo spoiled >> $EMBERMESH_VOLUME/count; echo it hangs; sleep 999";
+    let mut earlier =
+        site.user.shell(&format!("exec embermesh deploy web --run '{hangs}' > said 2>&1")).spawn().unwrap();
+    until("its start hangs", || site.user.types(0, "embermesh action logs web").contains("it hangs"));
+    site.deploy("--env GREETING=mended");
+    assert!(!earlier.wait().unwrap().success());
+    expect_words(&site.user.types(0, "cat said"), &["another change"]);
+    assert_eq!(site.about(1, "/count"), 2);
 }

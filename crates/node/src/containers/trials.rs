@@ -10,6 +10,7 @@ use embermesh_http::exec::Command;
 use embermesh_proto::v1::TrialReply;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::{Instant, sleep};
 
 use super::Containers;
 use super::hooks::command_of;
@@ -20,6 +21,7 @@ use crate::actions::registry::entity::{Action, Collected as _};
 const MOST_WAITING: usize = 64;
 /// A node ends its own fetch if that stalls. Its peer waits for the trial down to this rate.
 const LEAST_BYTES_PER_SECOND: u64 = 100_000;
+const EXIT_POLL: Duration = Duration::from_millis(50);
 const CUT_OFF: &str = "Its release command was cut off: its container has ended";
 
 /// An error says why this node could not find out whether the code loads. No release command has run then.
@@ -120,8 +122,22 @@ impl Containers {
         if let Some(ms) = entry.service().filter(|_| releases).and_then(|service| service.release_patience_ms()) {
             Arc::make_mut(&mut spec).constraints.release_us = Some(ms * 1_000);
         }
+        self.overtake_trials(&spec).await;
         let trial = Box::pin(self.run_trial(entry.clone(), spec, None, containers));
         self.volumes.guard_trial(&entry, options, trial).await
+    }
+
+    /// A deployment may mend the start that hangs in an earlier one. That one fails as any other does, so its volume is undone.
+    async fn overtake_trials(&self, new: &ActionSpec) {
+        let driver = self.context.driver();
+        let deadline = Instant::now() + Duration::from_micros(driver.look(|core| core.cfg().exit_patience_us(new)));
+        for trial in driver.look(|core| core.inventory().trials_overtaken_by(new)) {
+            self.trials.note_lapsed(&trial, TrialLapse::Overtaken);
+            self.context.step(Input::TrialCancelled { trial: trial.clone() });
+            while Instant::now() < deadline && driver.look(|core| core.inventory().has_container_of(&trial)) {
+                sleep(EXIT_POLL).await;
+            }
+        }
     }
 
     pub(super) async fn run_trial(

@@ -1,8 +1,10 @@
 //! What the driver, people's tables and tests ask about this node's containers, leases and intents.
 
 use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RunId};
+use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RunId};
+use crate::node::Action;
 use crate::node::action::Actions;
+use crate::node::deployments::trials::Trial;
 use crate::node::membership::drain::Drain;
 use crate::node::membership::successions::Successions;
 use crate::node::services::revivals::Revivals;
@@ -138,6 +140,23 @@ impl<'n> Inventory<'n> {
 
     pub fn is_paused(&self, container: u64) -> bool {
         self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Paused)
+    }
+
+    /// The trials that keep this revision of a service with one instance from being tried, and whose servers still load.
+    pub fn trials_overtaken_by(&self, new: &ActionSpec) -> Vec<ActionId> {
+        let is_overtaken = |name: &ActionId, action: &Action| {
+            action.trial == Some(Trial::Open)
+                && !action.spec.constraints.is_one_off
+                && name.published() == new.action
+                && action.spec.revision < new.revision
+                && self.pool.of(&action.containers).any(|(_, it)| it.state() == Lifecycle::Initializing)
+        };
+        let overtaken = self.actions.iter().filter(|(name, it)| new.constraints.is_single() && is_overtaken(name, it));
+        overtaken.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub fn has_container_of(&self, name: &ActionId) -> bool {
+        self.actions.get(name).is_some_and(|action| !action.containers.is_empty())
     }
 
     /// Whether it still matters how the start of this container ends.
