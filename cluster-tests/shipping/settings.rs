@@ -84,6 +84,7 @@ fn the_lines_of_a_procfile_may_be_written_for_bash() {
         "web: source setup.sh && python3 -m $MODULE $PORT\nrelease: source setup.sh && echo $MODULE",
     );
     expect_words(&user.types(0, "embermesh deploy f"), &["release: http.server", "created"]);
+    expect_words(&user.types(0, "embermesh deploy f --release 'echo by $0'"), &["release: by /bin/sh"]);
 }
 
 #[test]

@@ -23,9 +23,6 @@ pub const FORWARD_PROTOCOL: &str = "embermesh-forward";
 /// Begins each line of a release command in its service's log.
 pub const RELEASE_PREFIX: &str = "release: ";
 
-/// Runs the next word by the shell that the proxy gives the server: bash, unless the node lacks that.
-const BASH_OR_SH: &str = r#"test -x /bin/bash && exec /bin/bash --norc -c "$0"; exec /bin/sh -c "$0""#;
-
 const MOST_HOSTS: usize = 32;
 const MOST_DOMAINS: usize = 256;
 const MAX_COMMAND_BYTES: usize = 4096;
@@ -196,11 +193,7 @@ impl Service {
 
     /// The words of another command in its containers.
     pub fn words_of(&self, command: &str) -> Vec<String> {
-        if self.run.is_some() {
-            ["/bin/sh", "-c", BASH_OR_SH, command].map(str::to_owned).into()
-        } else {
-            words_for_image(command, self.port)
-        }
+        if self.run.is_some() { in_shell(command) } else { words_for_image(command, self.port) }
     }
 
     /// The settings that it has, by the names of their options.

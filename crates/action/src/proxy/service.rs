@@ -23,8 +23,6 @@ use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
 use crate::short_name::short_name;
 
-/// Procfiles are written for it, as on Heroku. A release command and `--ready` get the same shell.
-const BASH: &str = "/bin/bash";
 const LOCK_POLL: Duration = Duration::from_millis(10);
 /// Where `pip install --target` and a packed virtualenv have their scripts.
 const PYTHON_SCRIPTS: [&str; 2] = ["bin", "virtualenv/bin"];
@@ -61,9 +59,8 @@ impl Service {
         if init.main.as_str().is_empty() {
             return Ok(Initialised::default());
         }
-        let (shell, options) = if Path::new(BASH).exists() { (BASH, &["--norc"][..]) } else { ("/bin/sh", &[][..]) };
-        let mut command = self.command(shell, surroundings);
-        command.args(options).args(["-c", init.main.as_str()]).stdin(Stdio::null()).process_group(0);
+        let mut command = self.command("/bin/sh", surroundings);
+        command.args(["-c", init.main.as_str()]).stdin(Stdio::null()).process_group(0);
         let child = self.host.children.spawn(command).await?;
         self.started.get_or_init(|| (child.pid(), self.host.end_with(child)));
         Ok(Initialised::default())

@@ -53,8 +53,8 @@ pub(crate) fn init_body(
     let mut body = ObjectWriter::with_capacity(code.map_or(0, <[u8]>::len) / 3 * 4 + 4096);
     let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox)
         && action.code().is_none_or(|code| !code.archive);
-    let command = action.service().and_then(|service| service.run.as_deref());
-    let command = if is_one_off { Some("") } else { command };
+    let command = action.service().and_then(|service| Some(action.shell_line(service.run.as_deref()?)));
+    let command = if is_one_off { Some("") } else { command.as_deref() };
     let main = command.unwrap_or(action.program().map_or("", |program| &program.main));
     let code = code.map_or(Code::Text(""), |code| match std::str::from_utf8(code) {
         Ok(text) if is_source => Code::Text(text),

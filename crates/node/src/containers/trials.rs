@@ -149,7 +149,7 @@ impl Containers {
     ) -> Verdict {
         let trial = spec.action.on_trial(&spec.revision);
         let release = entry.service().filter(|_| spec.constraints.release_us.is_some()).and_then(|service| {
-            let command = command_of(service, service.release.as_deref()?);
+            let command = command_of(service, &entry.shell_line(service.release.as_deref()?));
             Some(Release { command, stage: Stage::Pending, containers, turn: None })
         });
         let verdict = self.trials.add(&trial, entry.clone(), one_off, release)?;

@@ -92,6 +92,9 @@ impl Deployment<'_> {
         if service.run.is_some() || before.exec["service"].is_object() {
             service.release = choice.release(&mut origin, output);
             origin.worker = choice.is_worker;
+            let run = service.run.clone().filter(|_| origin.line().is_some());
+            let release = service.release.clone().flatten().filter(|_| origin.procfile_release == Some(true));
+            origin.for_bash = run.into_iter().chain(release).collect();
         }
         if service.run.is_some() || !is_function && !has_function(folder) {
             choice.tell_of_other_lines(&origin, output);

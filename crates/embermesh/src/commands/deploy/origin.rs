@@ -26,6 +26,9 @@ pub(super) struct Origin {
     pub(super) typed_run: bool,
     /// Whether the Procfile decides the release command. `None` if the annotation does not say.
     pub(super) procfile_release: Option<bool>,
+    /// The commands that are lines of the Procfile. Nodes run these by bash, as Heroku does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) for_bash: Vec<String>,
 }
 
 /// The marks by which a project is known again. A stored annotation may have only the name.

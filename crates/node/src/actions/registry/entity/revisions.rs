@@ -52,6 +52,17 @@ impl Action {
         changes
     }
 
+    /// What `sh -c` gets for one of its commands. A line of a Procfile is passed on to bash, unless the node lacks that.
+    pub(crate) fn shell_line(&self, command: &str) -> String {
+        let origin = self.annotation(DEPLOYED_FROM).and_then(Json::read::<Value>).unwrap_or_default();
+        let is_for_bash = origin["for_bash"].as_array().is_some_and(|lines| lines.iter().any(|line| line == command));
+        if !is_for_bash || self.runs_image() {
+            return command.to_owned();
+        }
+        let quoted = command.replace('\'', r"'\''");
+        format!("test -x /bin/bash && exec /bin/bash --norc -c '{quoted}'; exec /bin/sh -c '{quoted}'")
+    }
+
     fn release_command(&self) -> Option<&str> {
         self.service()?.release.as_deref()
     }
