@@ -39,10 +39,11 @@ impl NamedHosts {
 
     /// A sentence about a host that is not among those of the namespace's TCP services.
     pub(super) fn mistake(&self, known: &[String]) -> Option<String> {
-        // Other names without the domain may be anything.
-        let is_wrong = |host: &String| match host.ends_with(DOMAIN) {
-            true => !known.contains(host),
-            false => known.contains(&format!("{host}{DOMAIN}")),
+        let is_wrong = |host: &String| match host.split_once('.') {
+            None => known.contains(&format!("{host}{DOMAIN}")),
+            Some((_, "internal")) => !known.contains(host),
+            // Other resolvers have such names too, as in `host.docker.internal`, so the package has to be one of ours.
+            Some((_, package)) => !known.contains(host) && known.iter().any(|it| it.ends_with(&format!(".{package}"))),
         };
         let named = match self.0.lock().iter().find(|(host, _)| is_wrong(host))? {
             (host, Source::Variable(name)) => format!("Its variable {name} names `{host}`, which"),
@@ -104,7 +105,13 @@ mod tests {
 
     #[test]
     fn right_names_and_other_words_are_no_mistake() {
-        for (name, value) in [("HOST", "DB.internal:1"), ("HOST", "localhost"), ("NAME", "db"), ("A", "b.internals")] {
+        for (name, value) in [
+            ("HOST", "DB.internal:1"),
+            ("HOST", "localhost"),
+            ("NAME", "db"),
+            ("A", "b.internals"),
+            ("A", "host.docker.internal"),
+        ] {
             assert_eq!(mistake_in(name, value), "");
         }
     }
