@@ -108,7 +108,6 @@ fn images_and_folders_reach_each_others_tcp_services_and_an_image_runs_its_relea
     expect_words(&said, &["release: 247."]);
     assert!(!said.contains("does not get"), "{said}");
     let release = r#"python3 -c "open(\"/site.css\", \"w\")""#;
-    let said = user
-        .types(0, &format!("embermesh deploy site {of_image} --tcp --port 7000 --volume /data --release '{release}'"));
+    let said = user.types(0, &format!("embermesh deploy site {of_image} --tcp --port 7000 --release '{release}'"));
     expect_words(&said, &["the server does not get `/site.css`, which"]);
 }
