@@ -49,8 +49,8 @@ pub trait Services: Send + Sync {
     /// program that can't be started. The caller sets the deadline.
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError>;
 
-    /// Returns when bytes, a close or a reset arrive on a TCP or UDP connection of a paused service. What had arrived before
-    /// the call does not count, nor does a new connection to its port, or the end of one there.
+    /// Returns when bytes, a close or a reset arrive on a TCP or UDP connection of a paused service. What has been unread for
+    /// half a second does not count, nor does a new connection to its port, or the end of one there.
     ///
     /// Never returns if the agent may not trace the container's processes, or before Linux 5.6.
     async fn await_bytes(&self, _id: &str) {

@@ -10,6 +10,8 @@ use std::{fs, io};
 
 use nix::poll::PollTimeout;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::GetStruct;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use socket2::{Protocol, Socket};
 use tokio::io::Interest;
@@ -21,15 +23,29 @@ const MOST_FILES: usize = 16_384;
 const EVENTS_AT_ONCE: usize = 64;
 /// Marks a connection to the server's port. The node makes those, and may close them during a pause.
 const INBOUND: u64 = 1;
+/// Marks a connection that has had bytes within [`PAUSE_TAKES_MS`]. If they are unread, they may have come after the freeze.
+const RECENT: u64 = 2;
+/// More than it takes from a freeze until the sockets are followed, and less than a woken service runs.
+const PAUSE_TAKES_MS: u32 = 500;
+
+/// The first words of the kernel's `tcp_info`, up to `tcpi_last_data_recv`.
+#[derive(Clone, Copy)]
+struct TcpInfo;
+
+nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 14], GetStruct<[u32; 14]>);
 
 /// See [`Services::await_bytes`](crate::Services::await_bytes). `processes` may block.
 pub(crate) async fn await_bytes(server_port: Option<u16>, processes: impl FnOnce() -> Vec<i32> + Send + 'static) {
     let arrival = async {
         let epoll = spawn_blocking(move || follow(&processes(), server_port)).await??;
+        // What a program has long left unread would wake it after each pause.
+        if take_events(&epoll, |event| event.data() == RECENT)? {
+            return Ok(());
+        }
         let readiness = register(Followed(epoll))?;
         loop {
             let mut ready = readiness.readable().await?;
-            if take_news(&readiness.get_ref().0)? {
+            if take_events(&readiness.get_ref().0, is_news)? {
                 return io::Result::Ok(());
             }
             ready.clear_ready();
@@ -62,8 +78,6 @@ fn follow(pids: &[i32], server_port: Option<u16>) -> io::Result<Epoll> {
             }
         }
     }
-    // What a program leaves unread would wake it after each pause.
-    take_news(&epoll)?;
     Ok(epoll)
 }
 
@@ -82,15 +96,23 @@ fn interest_in(socket: &Socket, server_port: Option<u16>) -> Option<EpollEvent> 
         Protocol::TCP | Protocol::MPTCP if Some(port) == server_port => Some(EpollEvent::new(arrivals, INBOUND)),
         // Its `connect` may still wait for the peer's answer.
         Protocol::TCP | Protocol::MPTCP if !is_connected => Some(EpollEvent::new(arrivals | EpollFlags::EPOLLOUT, 0)),
+        Protocol::TCP if has_recent_bytes(socket) => Some(EpollEvent::new(arrivals, RECENT)),
         Protocol::TCP | Protocol::MPTCP | Protocol::UDP if is_connected => Some(EpollEvent::new(arrivals, 0)),
         _ => None,
     }
 }
 
-/// Takes all events, and returns whether one of them is worth a wake.
-fn take_news(epoll: &Epoll) -> io::Result<bool> {
+fn has_recent_bytes(socket: &Socket) -> bool {
+    getsockopt(socket, TcpInfo).is_ok_and(|[.., silent_ms]| silent_ms < PAUSE_TAKES_MS)
+}
+
+fn is_news(event: &EpollEvent) -> bool {
     let ends = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
-    let is_news = |event: &EpollEvent| event.data() != INBOUND || !event.events().intersects(ends);
+    event.data() != INBOUND || !event.events().intersects(ends)
+}
+
+/// Takes all events, and returns whether one of them is worth a wake.
+fn take_events(epoll: &Epoll, is_news: fn(&EpollEvent) -> bool) -> io::Result<bool> {
     let mut events = [EpollEvent::empty(); EVENTS_AT_ONCE];
     let mut has_news = false;
     for _ in 0..=MOST_FILES / EVENTS_AT_ONCE {

@@ -1,7 +1,7 @@
 //! What wakes a paused service.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use embermesh_engine::network::Rule;
 use embermesh_engine::service::{STOP_TIMEOUT, ServiceSpec};
@@ -35,18 +35,22 @@ async fn a_paused_service_wakes_only_for_what_newly_arrives_from_outside(bench: 
     assert!(!wakes(bench, QUIET, async { drop(inbound) }).await, "the node has closed its own connection");
     let visit = async { drop(bench.engine.connect(&bench.id).await.unwrap()) };
     assert!(!wakes(bench, QUIET, visit).await, "a connection waits at its listener");
-    // The program reads nothing, so each later wait begins with unread bytes.
-    for _ in 0..2 {
-        assert!(wakes(bench, LONG, async { answering.write_all(b"answer").await.unwrap() }).await);
-    }
+    // The program reads nothing, so each later wait begins with unread events.
     assert!(wakes(bench, LONG, async { drop(closing) }).await);
     assert!(wakes(bench, LONG, async { drop(breaking) }).await);
+    answering.write_all(b"early").await.unwrap();
+    timeout(LONG, bench.engine.await_bytes(&bench.id)).await.expect("bytes from just before the call are missed");
+    assert!(wakes(bench, LONG, async { answering.write_all(b"answer").await.unwrap() }).await);
 }
 
-/// Asserts that nothing wakes the service before `event`, and returns whether that does in time.
+/// Waits until what has arrived earlier wakes the service no more, and returns whether `event` does in time.
 async fn wakes(bench: &Bench, within: Duration, event: impl Future<Output = ()>) -> bool {
+    let began = Instant::now();
     let mut wake = bench.engine.await_bytes(&bench.id);
-    assert!(timeout(QUIET, &mut wake).await.is_err(), "nothing new has arrived");
+    while timeout(QUIET, &mut wake).await.is_ok() {
+        assert!(began.elapsed() < LONG, "what the program leaves unread keeps waking it");
+        wake = bench.engine.await_bytes(&bench.id);
+    }
     event.await;
     timeout(within, wake).await.is_ok()
 }
