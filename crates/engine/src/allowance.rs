@@ -304,17 +304,15 @@ impl Guard {
         let reading = self.measure()?;
         state.held_mb = self.counted_mb(reading.held_mb, state.allowance_mb);
         // Before a thaw, or the container would run into the old `memory.high`.
-        let lines = self.lines(state, &reading);
         let next_look = match self.level(state) {
             Level::Stalled => Ok(None),
-            Level::Calm | Level::Near => bell.set(lines, state.is_starting),
+            Level::Calm | Level::Near => bell.set(self.lines(state, &reading), state.is_starting),
         };
         self.apply(state)?;
         let next_report = self.report(state);
         let next_look = next_look?;
-        // Memory may take the place of cached files. The lookout would miss that, so the bell must ring or all of them must fit.
-        let is_guarded = (lines.is_some() && !bell.is_silent())
-            || state.held_mb + reading.cache_bytes.div_ceil(1 << 20) <= calm_mb(state.allowance_mb);
+        // Memory may take the place of cached files. The lookout would miss that, so all of them have to fit.
+        let is_guarded = state.held_mb + reading.cache_bytes.div_ceil(1 << 20) <= calm_mb(state.allowance_mb);
         let is_settled = self.level(state) == Level::Calm && state.held_mb == state.reported_mb && !state.is_starting;
         if !is_guarded || !is_settled {
             self.end_steadiness(state);

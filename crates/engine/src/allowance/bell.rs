@@ -86,10 +86,6 @@ impl Bell {
         Ok(Self { memory: memory.clone(), rope, source: Source::Silent, processor_time: Duration::ZERO })
     }
 
-    pub(super) fn is_silent(&self) -> bool {
-        matches!(self.source, Source::Silent)
-    }
-
     /// A write to it rings the bell.
     pub(super) fn rope(&self) -> Arc<EventFd> {
         self.rope.clone()
