@@ -79,6 +79,7 @@ impl Containers {
             .ok_or_else(|| EngineError::Unknown(container.to_string()))?;
         let program = command.words.first().map(|name| format!("{:?}", shortened(name, MOST_LOGGED_CHARS)));
         self.table.log_line(&local, &format!("key {key} runs {}", program.as_deref().unwrap_or("a shell")));
+        local.end_quiet();
         let connection = engine.exec(&local.id, command).await?;
         let (near, far) = tokio::io::duplex(2 * MOST_FRAME_BYTES);
         let seen_out = see_out(self.context.clone(), container, far, connection);

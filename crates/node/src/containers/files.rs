@@ -27,6 +27,8 @@ const DISK_PERIOD: Duration = Duration::from_millis(200);
 const LEAST_PAUSE: Duration = Duration::from_secs(3);
 const PAUSE_FACTOR: u32 = 200;
 const MOST_PAUSE: Duration = Duration::from_secs(300);
+/// For a service that may write its first database without any request.
+const MOST_PAUSE_WITHOUT_REQUESTS: Duration = Duration::from_secs(15);
 /// While no disk fills, each container lengthens the time between two looks for those that are due by this.
 const SCAN_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(1);
 /// So that a container with very many files does not hide what the others write.
@@ -86,12 +88,26 @@ impl LocalContainer {
         self.requests.load(Ordering::Relaxed) == last.requests && self.memory_use.is_steady_since(last.began)
     }
 
+    /// A command may write a database, and be over too soon to show in the memory.
+    pub(super) fn end_quiet(&self) {
+        if let Some(last) = self.files.lock().as_mut() {
+            last.quiet_since = last.began;
+        }
+    }
+
+    /// Whether it does work that no request announces, and has no volume for its data.
+    fn may_write_unasked(&self) -> bool {
+        let is_unasked = self.entry.service().is_some_and(|it| (it.tcp || it.stays_on()) && it.volume.is_none());
+        is_unasked && self.entry.protects_local_data()
+    }
+
     fn is_due(&self, now: Instant, disk_filled: Instant, most_pause: Duration) -> bool {
         self.files.lock().as_ref().is_none_or(|last| {
             let pause = if last.began < disk_filled {
                 2 * last.took
             } else {
-                last.pause(self.is_quiet_since(last)).min(most_pause)
+                let is_overdue = now - last.began >= MOST_PAUSE_WITHOUT_REQUESTS && self.may_write_unasked();
+                last.pause(!is_overdue && self.is_quiet_since(last)).min(most_pause)
             };
             now - last.began >= pause
         })
@@ -110,6 +126,8 @@ impl FileMeter {
     pub(crate) async fn keep_files_bounded(&self) {
         let Some(files) = self.engine.files() else { return };
         let turns = Semaphore::new(MEASURED_AT_ONCE);
+        // When a disk fills, its writer does not wait behind all the idle containers.
+        let turns_of_quiet = Semaphore::new(1);
         let mut histories = BTreeMap::<u64, DiskHistory>::new();
         let mut gauge = Gauge { meter: self, reading: None, last: Disks::new() };
         let mut disk_filled = Instant::now();
@@ -135,7 +153,9 @@ impl FileMeter {
                         && local.may_have_written()
                         && under_way.insert(*number)
                     {
-                        measurements.push(self.measure_files(files, *number, local.clone(), &turns));
+                        let is_quiet = local.files.lock().as_ref().is_some_and(|last| local.is_quiet_since(last));
+                        let turns = if is_quiet { &turns_of_quiet } else { &turns };
+                        measurements.push(self.measure_files(files, *number, local.clone(), turns));
                     }
                 }
             }
