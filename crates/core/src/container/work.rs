@@ -72,8 +72,13 @@ impl Container {
         } else if work.jobs > 0 {
             Some(VetoReason::Busy)
         } else {
-            (work.credit_us >= WORKING_CREDIT_US).then_some(VetoReason::Working)
+            self.is_working().then_some(VetoReason::Working)
         }
+    }
+
+    /// Whether it has lately used the processor without a request.
+    pub(crate) fn is_working(&self) -> bool {
+        self.work.0.credit_us >= WORKING_CREDIT_US
     }
 
     /// A period with requests says nothing of other work.
@@ -118,7 +123,8 @@ impl Container {
         self.work.0.jobs > 0 && self.work.0.ends_at.is_some_and(|at| now < at)
     }
 
+    /// An instance that stays on needs no request for its work, which keeps it from being moved.
     pub(crate) fn may_work(&self, now: Time, cfg: &Config) -> bool {
-        self.is_service() && self.takes_work() && now < self.work.0.bound(cfg)
+        self.is_service() && self.takes_work() && (self.workload.stays_on() || now < self.work.0.bound(cfg))
     }
 }

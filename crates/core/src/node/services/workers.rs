@@ -225,4 +225,5 @@ fn may_move(container: &Container, now: Time) -> bool {
         && !container.has_sessions(now)
         && container.streams() + container.connections() == 0
         && container.work.0.jobs == 0
+        && !container.is_working()
 }

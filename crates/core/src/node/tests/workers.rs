@@ -1,6 +1,7 @@
 //! Services whose instances all run.
 
 use super::*;
+use crate::pressure::ProcessorUse;
 
 fn worker(instances: u32) -> Arc<ActionSpec> {
     let mut spec = ActionSpec::clone(&service(80));
@@ -271,5 +272,18 @@ fn nothing_moves_that_is_single_or_busy_or_has_data_or_would_find_no_room() {
             prepare(&mut rig, container);
         }
         assert_eq!(rig.loses(120).len(), 0);
+    }
+}
+
+#[test]
+fn a_worker_that_computes_is_not_moved_however_long_it_has_run() {
+    let (mut rig, containers) = Rig::new().with_workers(2);
+    rig.pass(10_000 * SECOND);
+    rig.roomy_peer("n2");
+    let containers = containers.iter().map(|it| (*it, 50)).collect();
+    let busy = ProcessorUse { busy_percent: 50, available_percent: 200, containers };
+    for _ in 0..60 {
+        rig.step(Input::ProcessorsUsed(busy.clone()));
+        assert_eq!(rig.loses(1).len(), 0);
     }
 }
