@@ -460,6 +460,10 @@ pub enum Input {
         /// It is paused only because its agent went.
         was_running: bool,
     },
+    /// Comes before the `ContainerDied` of a program that has not exited with 0.
+    ProgramCrashed {
+        container: u64,
+    },
     /// The container exited unexpectedly.
     ContainerDied {
         container: u64,

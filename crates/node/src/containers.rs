@@ -669,9 +669,7 @@ impl Containers {
         if let Some(container) = number {
             self.table.note_end(container, reason.clone());
             self.note_crash(container);
-            if !self.spawn_trial_failure(container, reason) {
-                self.context.step(Input::ContainerDied { container });
-            }
+            self.report_death(container, reason);
         }
     }
 }

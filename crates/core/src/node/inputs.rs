@@ -175,6 +175,11 @@ impl Node {
             Input::ContainerAdopted { container, paused, was_running } => {
                 self.handle_adopted(container, paused, was_running)
             }
+            Input::ProgramCrashed { container } => {
+                if let Some(crashed) = self.pool.get(container).filter(|it| !self.actions.is_outdated(it)) {
+                    self.actions.change(&crashed.action, |action| action.warmth.note_crash(self.now));
+                }
+            }
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFailed { container, run, failure } => {
                 self.pool.change(container, |it| it.note_failed(run, failure, self.now));

@@ -28,7 +28,7 @@ pub struct Advert {
     pub outdated: u32,
     /// Containers of any revision that are ending, and still have their permits.
     pub ending: u32,
-    /// An instance of this revision has lately ended here unasked, or failed to start.
+    /// Instances of this revision keep crashing here, or failing to load.
     pub is_losing: bool,
 }
 

@@ -24,10 +24,17 @@ const MOST_KEPT: usize = 1024;
 pub(crate) struct Crashes(Mutex<VecDeque<(Instant, ActionId, Revision)>>);
 
 impl Containers {
-    /// A worker's trial goes on after its start, and fails if it crashes meanwhile. Returns false for any other end.
-    pub(super) fn spawn_trial_failure(self: &Arc<Self>, container: u64, reason: String) -> bool {
-        let trial = self.context.driver().look(|core| core.inventory().trial_of_worker(container));
-        let Some(trial) = trial.filter(|_| !is_clean_exit(&reason)) else { return false };
+    /// A worker's trial goes on after its start, and fails if it crashes meanwhile.
+    pub(super) fn report_death(self: &Arc<Self>, container: u64, reason: String) {
+        if is_clean_exit(&reason) {
+            self.context.step(Input::ContainerDied { container });
+            return;
+        }
+        let Some(trial) = self.context.driver().look(|core| core.inventory().trial_of_worker(container)) else {
+            self.context.step(Input::ProgramCrashed { container });
+            self.context.step(Input::ContainerDied { container });
+            return;
+        };
         let containers = self.clone();
         tokio::spawn(async move {
             let logs = containers.start_logs(container).await;
@@ -36,7 +43,6 @@ impl Containers {
             containers.context.step(Input::ContainerFailed { container, failure: StartFailure::Init });
             containers.trials.take_failure(&trial, container);
         });
-        true
     }
 }
 

@@ -19,7 +19,7 @@ use crate::actions::registry::entity::Action;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long nothing may start or end. The nodes go on with an update that stands still a little sooner.
 const STANDSTILL: Duration = Duration::from_secs(25);
-/// How long instances that have ended or failed to start get to come up again.
+/// How long instances that keep crashing get to come up again.
 const RECOVERY: Duration = Duration::from_secs(10);
 /// The command waits for its answer for longer.
 const LONGEST: Duration = Duration::from_mins(20);
@@ -34,6 +34,8 @@ struct Tally {
     is_changing: bool,
     /// The ids of the new revision's containers at the last look.
     present: HashSet<String>,
+    /// The ids of all its containers that have been seen ready.
+    have_run: HashSet<String>,
     /// The ids of all containers of earlier revisions that have been seen.
     earlier: HashSet<String>,
 }
@@ -55,7 +57,9 @@ impl Operations {
             tally.count(&overview.containers, &spec.revision);
             let shortfall = self.context.driver().look(|core| core.copies().shortfall(&spec));
             let wanted = if shortfall == Some(Shortfall::LocalData) { 1 } else { spec.constraints.min_warm as usize };
-            if tally.ready >= wanted && tally.outdated == 0 {
+            // Workers that exit after some jobs may never all run at once.
+            let take_turns = shortfall.is_none() && tally.have_run.len() >= 2 * wanted;
+            if (tally.ready >= wanted || take_turns) && tally.outdated == 0 {
                 break;
             }
             let is_losing = shortfall == Some(Shortfall::Losses);
@@ -97,6 +101,7 @@ impl Tally {
         let revision = revision.to_string();
         let (new, old): (Vec<_>, Vec<_>) = containers.iter().partition(|it| it.revision == revision);
         self.ready = new.iter().filter(|it| it.state == "warm").count();
+        self.have_run.extend(new.iter().filter(|it| it.state == "warm").map(|it| it.container_id.clone()));
         self.outdated = old.len();
         self.is_changing = containers.iter().any(|it| it.state != "warm");
         self.earlier.extend(old.into_iter().map(|it| it.container_id.clone()));
@@ -116,7 +121,8 @@ impl Tally {
 fn cause(shortfall: Option<Shortfall>, is_stuck: bool) -> String {
     match shortfall {
         Some(Shortfall::Losses) => {
-            "Its instances end or fail to start. The nodes keep trying, and replace no earlier one meanwhile".to_owned()
+            "Its instances crash or fail to start. The nodes keep trying, and replace no earlier one meanwhile"
+                .to_owned()
         }
         Some(Shortfall::Limit { limit, most }) => {
             format!("The namespace's limit `{}` of {most} allows no further one", limit.name())

@@ -1,6 +1,7 @@
 //! Keeps an action's `min_warm` containers. Every node deals them out to the same nodes (`Hosts::warm_shares`), so none
 //! has to ask another.
 
+use crate::aside::Aside;
 use crate::config::Config;
 use crate::ids::ActionId;
 use crate::node::services::workers::Upkeep;
@@ -11,14 +12,16 @@ use crate::time::{Micros, SECOND, Time};
 
 /// The pause before a lost container is replaced doubles up to this, so that failing code or a full node costs little.
 const MAX_BACKOFF_US: Micros = 60 * SECOND;
-/// A loss counts for so long beyond its backoff. By then the next container has shown whether it lasts.
-const LOSS_COUNTS_US: Micros = 30 * SECOND;
+/// A crash counts for so long beyond its backoff. By then the next container has shown whether it lasts.
+const CRASH_COUNTS_US: Micros = 30 * SECOND;
 
 /// This node's part in keeping an action warm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(in crate::node) struct Warmth {
     pub(in crate::node) share: u32,
     backoff: Option<Backoff>,
+    /// When a container last crashed or failed to load, and whether the crash before still counted then.
+    crash: Aside<Option<(Time, bool)>>,
     pub(in crate::node) is_armed: bool,
     asked: Option<Wanted>,
     pub(in crate::node) upkeep: Upkeep,
@@ -45,8 +48,18 @@ impl Warmth {
         self.asked.filter(|wanted| now < wanted.until).map_or(0, |wanted| wanted.containers)
     }
 
+    /// Whether containers keep crashing here. One crash may be chance.
     pub(in crate::node) fn is_losing(&self, now: Time) -> bool {
-        self.backoff.is_some_and(|backoff| now.since(backoff.until) < LOSS_COUNTS_US)
+        self.crash.0.is_some_and(|(at, is_repeated)| is_repeated && self.counts_crash(at, now))
+    }
+
+    pub(in crate::node) fn note_crash(&mut self, now: Time) {
+        let is_repeated = self.crash.0.is_some_and(|(at, _)| self.counts_crash(at, now));
+        self.crash.0 = Some((now, is_repeated));
+    }
+
+    fn counts_crash(&self, at: Time, now: Time) -> bool {
+        now.since(at) < CRASH_COUNTS_US + self.backoff.map_or(0, |backoff| backoff.length_us)
     }
 
     pub(in crate::node) fn start_failed(&mut self, now: Time, cfg: &Config) {

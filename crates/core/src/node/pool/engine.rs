@@ -93,6 +93,9 @@ impl Node {
             // The next start has its turn like any other.
             return self.touch(&name);
         }
+        if failure == StartFailure::Init {
+            action.warmth.note_crash(self.now);
+        }
         if failure != StartFailure::Away {
             action.warmth.start_failed(self.now, &self.env.cfg);
         }

@@ -8,7 +8,7 @@
 //! | lacks instances | they are dealt out to the nodes that have the fewest, and start together |
 //! | has *outdated* ones, of an earlier revision | one node after the other replaces its own, a batch at a time |
 //! | is spread unevenly | the node with the most ends a batch, which is then dealt out |
-//! | has lately lost an instance | nothing is replaced or moved |
+//! | keeps crashing at some node | nothing is replaced or moved |
 
 mod crew;
 
@@ -39,7 +39,7 @@ const PROBATION_US: Micros = 7 * SECOND;
 pub enum Shortfall {
     /// A server with local data has only that container.
     LocalData,
-    /// Instances of its newest revision have lately ended, or failed to start.
+    /// Instances of its newest revision keep crashing, or failing to load.
     Losses,
     Limit {
         limit: Limit,
@@ -73,7 +73,7 @@ impl Node {
         for name in Vec::from_iter(workers.map(|(name, _)| name.clone())) {
             if self.actions.get(&name).is_some_and(Action::has_crew) {
                 replace_or_move(self, &name);
-                // Its advert tells of a loss only for a while.
+                // Its advert tells of crashes only for a while.
                 self.touch(&name);
             }
             self.share_out_warmth(&name);

@@ -171,15 +171,19 @@ fn an_update_waits_for_the_node_before_and_for_the_peers_adverts() {
 }
 
 #[test]
-fn outdated_instances_stay_while_new_ones_are_lost_here_or_at_a_peer() {
+fn outdated_instances_stay_while_new_ones_keep_crashing_here_or_at_a_peer() {
     let (mut rig, _) = Rig::new().with_workers(4);
     let new = newer(&worker(4));
     rig.step(Input::ActionChanged { spec: new.clone() });
     assert_eq!(rig.loses(1).len(), 1);
-    let container = rig.starting()[0];
-    rig.comes_up(container);
-    rig.step(Input::ContainerDied { container });
-    rig.step(Input::RemoveEnded { container });
+    for _ in 0..2 {
+        assert_eq!((rig.loses(5).len(), rig.node.copies().shortfall(&new)), (0, None));
+        let container = rig.starting()[0];
+        rig.comes_up(container);
+        rig.step(Input::ProgramCrashed { container });
+        rig.step(Input::ContainerDied { container });
+        rig.step(Input::RemoveEnded { container });
+    }
     assert_eq!((rig.keeps(20).len(), rig.published(&new).outdated), (1, 3));
     assert_eq!(rig.node.copies().shortfall(&new), Some(Shortfall::Losses));
     rig.peer("n2");

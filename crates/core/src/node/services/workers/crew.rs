@@ -105,15 +105,12 @@ impl<'n> Crew<'n> {
 
     /// How many outdated instances this node may end, so that all but a batch of the crew run.
     pub(super) fn replaceable(&self) -> u32 {
-        if self.is_losing() {
-            return 0;
-        }
         // An outdated server takes no requests, so it only keeps a successor from those that wait.
         let spec = &self.action.spec;
         if spec.constraints.workload == WorkloadKind::AlwaysOn && self.starts.actions.calls_waiting(&spec.action) > 0 {
             return self.batch();
         }
-        if !self.replaces_next() {
+        if self.is_losing() || !self.replaces_next() {
             return 0;
         }
         let running = self.sum(|post| post.ready().saturating_add(post.advert.outdated));
