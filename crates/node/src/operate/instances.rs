@@ -53,7 +53,7 @@ impl Operations {
         let mut most_ready = 0;
         let mut tally = Tally::default();
         while self.is_newest(entry) {
-            let Some(overview) = self.overview(scope.clone()).await else { break };
+            let overview = self.overview(scope.clone()).await.ok_or_else(|| tally.unwatched(entry, &spec))?;
             tally.count(&overview.containers, &spec.revision);
             let shortfall = self.context.driver().look(|core| core.copies().shortfall(&spec));
             let wanted = if shortfall == Some(Shortfall::LocalData) { 1 } else { spec.constraints.min_warm as usize };
@@ -75,7 +75,7 @@ impl Operations {
             }
             tokio::select! {
                 () = sleep(LOOK_EVERY) => {}
-                () = self.context.lifecycle().stopped() => break,
+                () = self.context.lifecycle().stopped() => return Err(tally.unwatched(entry, &spec)),
             }
         }
         Ok(())
@@ -106,6 +106,11 @@ impl Tally {
         self.is_changing = containers.iter().any(|it| it.state != "warm");
         self.earlier.extend(old.into_iter().map(|it| it.container_id.clone()));
         self.present = new.into_iter().map(|it| it.container_id.clone()).collect();
+    }
+
+    fn unwatched(&self, entry: &Action, spec: &ActionSpec) -> ActionError {
+        let error = "This node is going down, and the others go on: repeat the command to wait for them".to_owned();
+        ActionError::TrialFailed { outcome: self.outcome(entry, spec), error, logs: Vec::new() }
     }
 
     fn outcome(&self, entry: &Action, spec: &ActionSpec) -> String {
