@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use embermesh_core::input::Wake;
 use embermesh_core::placement::WorkloadKind;
 use embermesh_core::{ActionId, ActionSpec, ContainerId, Input, Revision};
 use embermesh_engine::{ContainerSpec, EngineError};
@@ -37,12 +38,17 @@ impl Guest {
     /// Returns when the container has to end or to pause, or its node drains.
     pub(crate) async fn dismissal(&self) {
         while self.is_welcome() {
+            // A busy program's veto ends some time after the last request.
+            self.context.step(Input::WakeRequested { container: self.container, wake: Wake::Request });
             sleep(GUEST_LOOKS_EVERY).await;
         }
     }
 
     fn is_welcome(&self) -> bool {
-        self.context.driver().look(|core| core.inventory().open_to_commands(&self.service)).contains(&self.container)
+        self.context
+            .driver()
+            .look(|core| core.inventory().open_to_commands(&self.service, true))
+            .contains(&self.container)
     }
 }
 
@@ -91,12 +97,13 @@ impl Containers {
         Ok(Box::new(near))
     }
 
-    /// `None` if no such container is warm here, or each has all its guests.
+    /// `None` if no such container is warm here, or each has all its guests. An outdated one has to be named.
     pub(crate) fn admit_guest(&self, service: &ActionId, wanted: Option<&ContainerId>) -> Option<Guest> {
-        let open = self.context.driver().look(|core| core.inventory().open_to_commands(service));
+        let open = self.context.driver().look(|core| core.inventory().open_to_commands(service, wanted.is_some()));
         let is_wanted = |number: &u64| wanted.is_none_or(|id| *id == self.context.identity().container_id(*number));
         open.into_iter().filter(is_wanted).find_map(|container| {
             let permit = self.get(container)?.guests.clone().try_acquire_owned().ok()?;
+            self.context.step(Input::WakeRequested { container, wake: Wake::Request });
             self.context.step(Input::BusyBegan { container });
             let guest = Guest { container, service: service.clone(), context: self.context.clone(), _permit: permit };
             // Its pause may have begun since the first look.

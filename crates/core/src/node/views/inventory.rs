@@ -206,9 +206,11 @@ impl<'n> Inventory<'n> {
 
     /// The service's containers in which a command may run without a slot, the newest first. It has to end when its container is no
     /// longer among them.
-    pub fn open_to_commands(self, service: &ActionId) -> Vec<u64> {
+    pub fn open_to_commands(self, service: &ActionId, with_outdated: bool) -> Vec<u64> {
         let Some(action) = self.actions.get(service).filter(|_| !self.drain.is_active()) else { return Vec::new() };
-        let open = self.pool.of(&action.containers).filter(|(_, it)| it.takes_work() && !it.is_ending());
+        let is_open =
+            |it: &Container| it.takes_work() && !it.is_ending() && (with_outdated || !self.actions.is_outdated(it));
+        let open = self.pool.of(&action.containers).filter(|(_, it)| is_open(it));
         let mut numbers = Vec::from_iter(open.map(|(number, _)| number));
         numbers.reverse();
         numbers
