@@ -33,10 +33,15 @@ impl Node {
     /// Retires all containers of the action, also those that are still starting. Its calls get new ones.
     pub(super) fn replace_containers(&mut self, name: &ActionId, cause: EndCause) {
         let Some(action) = self.actions.get(name) else { return };
+        let instances = action.has_crew().then(|| action.staying(&self.pool).count() as u32);
         for number in Vec::from_iter(action.containers.iter().copied()) {
             self.note_end_cause(number, cause);
         }
         self.revoke_all(name, |_| true);
+        // Instances start again where they ran, without waiting for gossip to show that they are missing.
+        if let Some(instances) = instances {
+            self.want_containers(name, instances);
+        }
         self.touch(name);
     }
 

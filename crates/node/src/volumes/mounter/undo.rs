@@ -174,8 +174,10 @@ impl Mounter {
     async fn note_trial_passed(&self, service: &Action) -> io::Result<()> {
         let unwritable = |error| io::Error::other(format!("Its volume can't be written: {error}"));
         let Some((volume, _)) = self.volume_of(service).await.map_err(unwritable)? else { return Ok(()) };
+        // A worker may have exited with 0 since its start. A crash has failed its trial.
+        let may_end = service.service().is_some_and(|it| it.worker);
         let check_runs = || match self.attempt_of(service).map(|attempt| attempt.fate) {
-            Some(Fate::Pending(_)) if self.volume_user(&volume.id).is_some() => Ok(()),
+            Some(Fate::Pending(_)) if may_end || self.volume_user(&volume.id).is_some() => Ok(()),
             Some(Fate::Pending(_) | Fate::Undone(_)) => {
                 Err(io::Error::other("Its container has ended after its start"))
             }
@@ -183,6 +185,10 @@ impl Mounter {
         };
         check_runs()?;
         self.expose_trial(&volume, service).await.map_err(unwritable)?;
+        if may_end {
+            // An undo that is under way has noted its outcome by then.
+            drop(self.lock_snapshots(&volume.id).await.map_err(unwritable)?);
+        }
         check_runs()?;
         self.set_last_version(&volume, Some(service.version.clone())).await;
         Ok(())
