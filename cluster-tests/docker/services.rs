@@ -81,11 +81,19 @@ signal.signal(3, lambda *_: (print('quit'), os._exit(0)))
 ";
     let program = prelude.to_owned() + include_str!("../services/server.py");
     let image = python.running(&program, &["--stop-signal=SIGQUIT"]);
+    // Its base image's signal means nothing to this one.
+    let program = program
+        .replace("signal.signal(3, lambda *_: (print('quit')", "signal.signal(15, lambda *_: (print('terminated')");
+    let derived = image.running(&program, &[]);
     let mesh = DockerMesh::with(1, |node| node);
     let user = User::of(&mesh);
     user.types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
     user.types(0, "embermesh action restart web");
     until("it has had the signal", || user.types(0, "embermesh action logs web").contains(" quit"));
+
+    user.types(0, &format!("embermesh deploy web --no-upload --image {}", derived.0));
+    user.types(0, "embermesh action restart web");
+    until("it has had SIGTERM", || user.types(0, "embermesh action logs web").contains(" terminated"));
 }
 
 #[test]

@@ -89,8 +89,6 @@ pub(super) struct Container {
     warden_id: OnceLock<String>,
     /// Known beforehand, since Docker takes no calls while it shuts down.
     first_process: OnceLock<FirstProcess>,
-    /// Before any signal. A first process that has had one may have dropped its handler.
-    was_deaf: AtomicBool,
     concurrency: usize,
     max_answer_bytes: usize,
     pub(super) folder: Folder,
@@ -136,7 +134,6 @@ impl Container {
             terms: Terms::of(spec, config),
             warden_id: OnceLock::new(),
             first_process: OnceLock::new(),
-            was_deaf: AtomicBool::new(false),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
@@ -315,6 +312,8 @@ impl Container {
 
     /// Like [`Container::died`], for a container that exited by itself. `code` is the exit code, if known.
     pub(super) fn exited(self: &Arc<Self>, engine: &Arc<Shared>, code: Option<i64>) {
+        // Its warden would hold up a stop of Docker.
+        self.server.iter().for_each(Server::close);
         self.report_end(engine, describe_exit(code), code);
     }
 

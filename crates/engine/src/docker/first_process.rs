@@ -13,6 +13,7 @@ use bollard::models::ContainerInspectResponse;
 use futures::StreamExt as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::api::{Api, Failure};
@@ -31,7 +32,12 @@ pub(super) struct FirstProcess {
     container: String,
     pid: Pid,
     pub(super) stop_signal: Signal,
+    /// Its children, if it was deaf before any signal. A process that has had one may have dropped its handler.
+    noted: Mutex<Option<Vec<Pid>>>,
 }
+
+/// Lets a stopped first process run again, also if its stop is given up.
+struct Suspension<'a>(&'a FirstProcess);
 
 /// What `/proc` tells about the signals of a process. Only `sleeps_in` takes privileges.
 struct Process {
@@ -47,20 +53,42 @@ impl FirstProcess {
             container: inspected.id.clone()?,
             pid: Pid::from_raw(inspected.state.as_ref()?.pid?.try_into().ok()?),
             stop_signal: parse_signal(stop_signal_of(inspected))?,
+            noted: Mutex::default(),
         };
         Some(first).filter(Self::is_running)
     }
 
-    /// Whether the stop signal would reach no program.
+    /// Whether a signal to it would reach no program.
     pub(super) fn is_deaf(&self) -> bool {
-        self.is_running() && (swallows(self.pid, self.stop_signal) || Process::of(self.pid).is_deaf(self.stop_signal))
+        let process = Process::of(self.pid);
+        let takes_none = process.is_deaf(self.stop_signal) && process.is_deaf(Signal::SIGTERM);
+        self.is_running() && (takes_none || swallows(self.pid, self.stop_signal))
+    }
+
+    /// The stop signal is then that of a base image, such as nginx's under another server.
+    pub(super) fn takes_only_sigterm(&self) -> bool {
+        !self.is_deaf() && Process::of(self.pid).is_deaf(self.stop_signal)
+    }
+
+    /// To be called while it serves, for [`Self::has_swallowed_signal`].
+    pub(super) fn note_deafness(&self) {
+        let children = self.is_deaf().then(|| running_children(self.pid));
+        *self.noted.lock() = children;
+    }
+
+    /// Whether the stop signal that Docker has just sent has left programs behind it untold. True at most once.
+    pub(super) fn has_swallowed_signal(&self) -> bool {
+        let Some(noted) = self.noted.lock().take() else { return false };
+        let children = running_children(self.pid);
+        // New children may be the commands of a trap.
+        self.is_deaf() && !children.is_empty() && (!self.may_have_trap() || children == noted)
     }
 
     pub(super) fn is_alone(&self) -> bool {
         running_children(self.pid).is_empty()
     }
 
-    /// Stops the programs behind it, waits for their end, and kills it. False if they can't be signalled. The caller sets the
+    /// Stops the programs behind it, waits for their end, and ends it. False if they can't be signalled. The caller sets the
     /// deadline.
     pub(super) async fn stop_programs_behind(&self, api: &Api) -> bool {
         self.signal_programs().await || self.run_helper(api).await.unwrap_or(false)
@@ -78,18 +106,24 @@ impl FirstProcess {
         read(self.pid, "cgroup").contains(&self.container)
     }
 
+    /// A shell's trap for SIGINT does not show, since shells catch that signal anyway.
+    fn may_have_trap(&self) -> bool {
+        self.stop_signal == Signal::SIGINT && Process::of(self.pid).is_one_of(&SHELLS)
+    }
+
     /// Each gets its signal once its parent has ended.
     async fn signal_programs(&self) -> bool {
         // Otherwise it would exit with its child, and the kernel would kill that one's orphans.
         if !self.is_running() || kill(self.pid, Signal::SIGSTOP).is_err() {
             return false;
         }
+        let suspension = Suspension(self);
         let mut signalled = HashSet::new();
         while self.is_running() {
             let running = running_children(self.pid);
             // A child may have ended just after the listing, and left orphans.
             if running.is_empty() && self.is_alone() {
-                kill(self.pid, Signal::SIGKILL).ok();
+                kill(self.pid, if self.may_have_trap() { self.stop_signal } else { Signal::SIGKILL }).ok();
                 break;
             }
             for pid in running.into_iter().filter(|pid| signalled.insert(*pid)) {
@@ -97,6 +131,8 @@ impl FirstProcess {
             }
             sleep(EXIT_POLL).await;
         }
+        drop(suspension);
+        self.until_ended().await;
         true
     }
 
@@ -125,6 +161,14 @@ impl FirstProcess {
     }
 }
 
+impl Drop for Suspension<'_> {
+    fn drop(&mut self) {
+        if self.0.is_running() {
+            kill(self.0.pid, Signal::SIGCONT).ok();
+        }
+    }
+}
+
 /// As the image spells it.
 pub(super) fn stop_signal_of(inspected: &ContainerInspectResponse) -> &str {
     let of_image = inspected.config.as_ref().and_then(|config| config.stop_signal.as_deref());
@@ -138,6 +182,7 @@ pub fn stop_behind(mut args: impl Iterator<Item = String>) -> ExitCode {
             container: args.next().filter(|id| !id.is_empty())?,
             pid: Pid::from_raw(args.next()?.parse().ok()?),
             stop_signal: parse_signal(&args.next()?)?,
+            noted: Mutex::default(),
         };
         Some(
             tokio::runtime::Builder::new_current_thread().enable_time().build().ok()?.block_on(first.signal_programs()),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
-use bollard::query_parameters::StopContainerOptionsBuilder;
+use bollard::query_parameters::{KillContainerOptionsBuilder, StopContainerOptionsBuilder};
 use embermesh_host::clock::wall_ms;
 use futures::future::join_all;
 use nix::sys::wait::waitpid;
@@ -25,7 +25,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::DockerEngineConfig;
-use super::api::{Api, CHANGE, Failure};
+use super::api::{Api, CHANGE, Failure, QUERY_TIMEOUT};
 use super::first_process::FirstProcess;
 use super::labels::{self, Owner};
 use super::meter::Meter;
@@ -198,6 +198,10 @@ pub(super) async fn stop_service(api: &Api, id: &str, stop_timeout: Duration) ->
     }
     if let Some(Ok(brake)) = Meter::of(&state, id).as_ref().map(Meter::brake) {
         brake.release(false).ok();
+    }
+    if first.as_ref().is_some_and(FirstProcess::takes_only_sigterm) {
+        let sigterm = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+        api.within(QUERY_TIMEOUT, api.docker().kill_container(id, Some(sigterm))).await.ok();
     }
     let has_had_time = match first.filter(|first| first.is_deaf() && !first.is_alone()) {
         Some(first) => timeout(stop_timeout, first.stop_programs_behind(api)).await.unwrap_or(true),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
@@ -189,7 +188,8 @@ impl Container {
                 self.resume(engine).await?;
                 let _resumed = self.pausing.lock().await;
                 let container = engine.api.inspect(id).await?;
-                if let Some(first) = FirstProcess::of(&container).filter(FirstProcess::is_deaf) {
+                let first = FirstProcess::of(&container);
+                if let Some(first) = first.as_ref().filter(|first| first.is_deaf()) {
                     // The kernel would drop the signal, and the grace would pass in vain.
                     if first.is_alone() {
                         server.tell_of_hard_stop(HardStop::Deaf);
@@ -199,7 +199,9 @@ impl Container {
                         return Ok(());
                     }
                 }
-                let signal = KillContainerOptionsBuilder::new().signal(stop_signal_of(&container)).build();
+                let takes_only_sigterm = first.as_ref().is_some_and(FirstProcess::takes_only_sigterm);
+                let signal = if takes_only_sigterm { "SIGTERM" } else { stop_signal_of(&container) };
+                let signal = KillContainerOptionsBuilder::new().signal(signal).build();
                 engine.api.within(QUERY_TIMEOUT, engine.api.docker().kill_container(id, Some(signal))).await?;
             }
             while engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
@@ -213,7 +215,9 @@ impl Container {
     }
 
     pub(super) fn note_deafness(&self) {
-        self.was_deaf.store(self.first_process.get().is_some_and(FirstProcess::is_deaf), Ordering::Relaxed);
+        if let Some(first) = self.first_process.get() {
+            first.note_deafness();
+        }
     }
 
     /// Docker has signalled the first process. If that begins a stop of its own, this brings the signal to the program, and lets
@@ -227,7 +231,7 @@ impl Container {
                 return;
             }
             let end = async {
-                if container.was_deaf.swap(false, Ordering::Relaxed) && first.is_deaf() && !first.is_alone() {
+                if first.has_swallowed_signal() {
                     first.stop_programs_behind(&api).await;
                 }
                 first.until_ended().await;
