@@ -100,7 +100,7 @@ impl Ingress {
         }
         let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
         let config = self.certificates.config(&begun.client_hello()).ok_or(io::ErrorKind::NotFound)?;
-        let config = alpn::adapt(config, &begun.client_hello());
+        let config = alpn::adapt(config, &begun.client_hello(), self);
         client.has_tls = true;
         Ok((Box::new(begun.into_stream(config).await?), client))
     }
