@@ -15,8 +15,8 @@ struct Deadline {
     began: Time,
     patience_us: Micros,
     hold_us: Micros,
-    /// A start has begun, so there was room.
-    has_started: bool,
+    /// Since when it has waited for room, and not behind other starts. `None` once its own has begun.
+    lacks_room_since: Option<Time>,
 }
 
 impl TrialDeadlines {
@@ -31,8 +31,8 @@ impl TrialDeadlines {
 
     /// The deadline that the trial has missed, if any.
     pub(crate) fn missed(&self, trial: &ActionId, now: Time, cfg: &Config) -> Option<TrialLapse> {
-        let Deadline { began, patience_us, has_started, .. } = *self.0.get(trial)?;
-        if !has_started && now.since(began) >= cfg.max_memory_wait_us {
+        let Deadline { began, patience_us, lacks_room_since, .. } = *self.0.get(trial)?;
+        if lacks_room_since.is_some_and(|since| now.since(since) >= cfg.max_memory_wait_us) {
             Some(TrialLapse::NoRoom { within_us: cfg.max_memory_wait_us })
         } else {
             (now.since(began) >= patience_us).then_some(TrialLapse::NoStart { within_us: patience_us })
@@ -40,18 +40,26 @@ impl TrialDeadlines {
     }
 
     pub(crate) fn begin(&mut self, trial: ActionId, patience_us: Micros, hold_us: Micros, now: Time) {
-        self.0.insert(trial, Deadline { began: now, patience_us, hold_us, has_started: false });
+        self.0.insert(trial, Deadline { began: now, patience_us, hold_us, lacks_room_since: Some(now) });
     }
 
     pub(crate) fn note_start(&mut self, name: &ActionId) {
         if let Some(deadline) = self.0.get_mut(name) {
-            deadline.has_started = true;
+            deadline.lacks_room_since = None;
         }
     }
 
     pub(crate) fn renew(&mut self, name: &ActionId, now: Time) {
         if let Some(deadline) = self.0.get_mut(name) {
             deadline.began = now;
+        }
+        self.excuse_wait(name, now);
+    }
+
+    /// The wait so far was for something else than room.
+    pub(crate) fn excuse_wait(&mut self, name: &ActionId, now: Time) {
+        if let Some(since) = self.0.get_mut(name).and_then(|deadline| deadline.lacks_room_since.as_mut()) {
+            *since = now;
         }
     }
 

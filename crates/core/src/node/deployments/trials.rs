@@ -113,6 +113,9 @@ impl Node {
         } else if is_held_up(trial, &self.backlog, self.starts()) {
             Some(TrialLapse::RoomNeeded)
         } else {
+            if self.pool.starting() >= self.cfg().parallel_starts {
+                self.trials.excuse_wait(trial, self.now);
+            }
             self.trials.missed(trial, self.now, self.cfg())
         };
         match lapse {

@@ -229,3 +229,13 @@ fn a_drain_gives_a_trial_that_waits_for_its_code_its_verdict() {
     let out = rig.step(Input::CodeAwaited { container });
     assert_eq!(Vec::from_iter(pick!(out, Output::TrialLapsed { lapse, .. } => *lapse)), [TrialLapse::NodeGoes]);
 }
+
+#[test]
+fn a_trial_that_waits_behind_other_starts_lacks_no_room() {
+    let (mut rig, old, other) = Rig::with(Config { parallel_starts: 1, ..Config::default() }).with_start(spec(1));
+    rig.step(Input::TrialBegan { spec: newer(&old), containers: 1 });
+    let mut out = rig.pass(15 * SECOND);
+    out.extend(rig.step(Input::ContainerCreated { container: other }));
+    out.extend(rig.pass(2 * SECOND));
+    assert_eq!((lapses(&out), starts(&out)), (vec![], 1));
+}
