@@ -93,6 +93,8 @@ use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
+/// How long the end of a pause waits for the search for databases.
+const LAST_SEARCH: Duration = Duration::from_secs(1);
 /// A TCP service that ends has `stream_grace` divided by this for its last answers. Its new clients wait meanwhile.
 const LAST_ANSWERS_DIVISOR: u32 = 4;
 pub(crate) const ABORTED: &str = "The activation was cancelled while it ran.";
@@ -439,6 +441,10 @@ impl Containers {
             let charge_mb = containers.engine_call(container, EngineCall::Pause).await;
             containers.pager.report_swap(container);
             containers.volumes.note_pause(container);
+            // An eviction may follow at once, and the last search may be minutes old.
+            if let Some(local) = containers.get(container).filter(|_| charge_mb.is_some()) {
+                tokio::time::timeout(LAST_SEARCH, containers.search.search(container, &local)).await.ok();
+            }
             containers.context.step(Input::PauseEnded { container, charge_mb });
             containers.attend_pause(container);
         });
