@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures the processor time of a node whose services are all idle. Settings in EMBERMESH_ variables reach the agent."""
+"""Measures the processor time of a node whose services are all idle. EMBERMESH_ variables reach the agent."""
 
 import argparse
 import os

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Runs Prometheus, Redis and a Celery app without visitors at default settings, and counts their missed scrapes, saves and jobs.
+"""Counts the scrapes, saves and jobs that Prometheus, Redis and Celery miss without visitors, at default settings.
 
-Needs root, prometheus, redis-server and uv. The app's web server queues a job from a thread, a worker runs it, and Redis
-saves its result. With --paging, which needs a host with swap, busy neighbours need twice the node's memory.
+Needs root, prometheus, redis-server and uv. The app's web server queues a job from a thread, a worker runs it, and
+Redis saves its result. With --paging, which needs a host with swap, busy neighbours need twice the node's memory.
 """
 
 import argparse
@@ -110,8 +110,8 @@ def main() -> None:
         agent = [args.program, "agent", f"--node-id=timers-{api}", f"--data-dir={folder}/data", *ports, *memory]
         stack.enter_context(serving(["env", "-i", "PATH=/usr/bin:/bin", "EMBERMESH_LOG=error", *agent], api))
         prometheus = f"{shutil.which('prometheus')} --config.file=prometheus.yml --web.listen-address=:$PORT"
-        in_volume = "--storage.tsdb.path=$EMBERMESH_VOLUME"
-        deploy("metrics", {"prometheus.yml": PROMETHEUS}, "--volume", "--ready=/-/ready", f"--run={prometheus} {in_volume}")
+        prometheus += " --storage.tsdb.path=$EMBERMESH_VOLUME"
+        deploy("metrics", {"prometheus.yml": PROMETHEUS}, "--volume", "--ready=/-/ready", f"--run={prometheus}")
         redis = f"redis-server --dir $EMBERMESH_VOLUME --save '{PERIOD_S // 2} 1'"
         deploy("queue", {"README": "Redis"}, "--volume", "--tcp", "--port=6379", f"--run={redis}")
         app = {"jobs.py": APP, "requirements.txt": "celery[redis]"}
