@@ -32,7 +32,7 @@ const UNEVEN_US: Micros = 15 * SECOND;
 /// Each move that brings its instances back to the same node doubles that time, up to 17 hours.
 const MOST_DOUBLINGS: u32 = 12;
 /// A worker has no check. Its trial lasts so long beyond the 3 s of any start, since one often fails at its first connection.
-const PROBATION_US: Micros = 7 * SECOND;
+const PROBATION_US: Micros = 4 * SECOND;
 
 /// Why a service that stays on does not have all its instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -225,7 +225,7 @@ fn a_workers_trial_lasts_beyond_its_start_and_then_takes_the_place_of_one_instan
     let mut new = newer(&worker(4));
     let container = started(&rig.step(Input::TrialBegan { spec: new.clone(), containers: 0 })).unwrap();
     let passes = |out: &[Output]| out.iter().any(|output| matches!(output, Output::TrialPassed { .. }));
-    assert!(!passes(&[rig.comes_up(container), rig.pass(6 * SECOND)].concat()));
+    assert!(!passes(&[rig.comes_up(container), rig.pass(3 * SECOND)].concat()));
     assert!(passes(&rig.pass(2 * SECOND)));
     let constraints = &mut Arc::make_mut(&mut new).constraints;
     constraints.tried_on = Some(NodeId::new("n1"));
