@@ -16,6 +16,8 @@ from restarts import SERVER, get
 from slow_starts import ask
 from tables import print_table
 
+CHARGE_MB = 32
+
 
 def descendants(pid: int) -> list[int]:
     children = [
@@ -78,6 +80,8 @@ def main() -> None:
             args.program,
             "agent",
             f"--data-dir={folder}/data",
+            # Each service is charged about twice what it holds, and a node that is full would pause some.
+            f"--memory={CHARGE_MB * args.services + 1024}MiB",
             *ports,
         ]
         stack.enter_context(serving(agent, api))

@@ -17,6 +17,9 @@ pub(super) const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
 const MAX_SHARE: u32 = 200;
+/// The same for the looks at which containers need a sample. With hundreds of containers, those are seconds apart.
+pub(crate) const MAX_SHARE_OF_LOOKS: u32 = 2_000;
+pub(crate) const LONGEST_REST_OF_LOOKS: Duration = Duration::from_secs(5);
 /// A container whose memory is steady is sampled only so often, for its helpers.
 const STEADY_SAMPLE_INTERVAL: Duration = Duration::from_secs(300);
 /// A killed process has freed its memory after this long.
@@ -156,16 +159,18 @@ pub(super) async fn sample_repeatedly<T: Send + 'static>(mut next: impl FnMut() 
     let mut rest = Duration::ZERO;
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL.max(std::mem::take(&mut rest))).await;
-        let Some(containers) = next() else { return };
+        let mut containers = None;
+        rest = (processor_time(|| containers = next()) * MAX_SHARE_OF_LOOKS).min(LONGEST_REST_OF_LOOKS);
+        let Some(containers) = containers else { return };
         if !containers.is_empty() {
             let pass = move || processor_time(|| pace::run(true, || pass(&containers)));
-            rest = tokio::task::spawn_blocking(pass).await.unwrap_or_default() * MAX_SHARE;
+            rest = rest.max(tokio::task::spawn_blocking(pass).await.unwrap_or_default() * MAX_SHARE);
         }
     }
 }
 
 /// The time that this thread computes during `work`, without its pauses.
-fn processor_time(work: impl FnOnce()) -> Duration {
+pub(crate) fn processor_time(work: impl FnOnce()) -> Duration {
     let before = thread_time().unwrap_or_default();
     work();
     thread_time().unwrap_or_default().saturating_sub(before)

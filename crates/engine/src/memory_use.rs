@@ -76,7 +76,7 @@ impl MemoryUse {
     }
 
     /// Since then it has run, and its memory and its cached files have stayed within half a MB. So it has written little.
-    /// The end of that shows within a second. `None` also if the engine can't tell.
+    /// The end of that shows within a second, or five among hundreds of containers. `None` also if the engine can't tell.
     pub fn steady_since(&self) -> Option<Instant> {
         *self.steady_since.lock()
     }

@@ -6,8 +6,11 @@ mod lifecycle;
 mod operator_error;
 pub(crate) mod transaction;
 
+use std::time::Duration;
+
 use embermesh_core::history::Fact;
 use embermesh_core::{Epoch, Input, NodeId};
+use tokio::time::sleep;
 
 use crate::config::{LimitsSection, NodeConfig};
 use crate::driver::Driver;
@@ -18,6 +21,10 @@ pub(crate) use identity::NodeIdentity;
 pub use lifecycle::Leaving;
 pub(crate) use lifecycle::Lifecycle;
 pub use operator_error::OperatorError;
+
+/// See [`Context::await_next_survey`].
+const CONTAINERS_PER_PERIOD: usize = 200;
+const MOST_FURTHER_PERIODS: usize = 5;
 
 /// Holds the lock on the data folder, so a part declares it as its last field: the store must close first.
 pub(crate) struct Context {
@@ -83,6 +90,20 @@ impl Context {
     /// Feeds an input to the core and dispatches all outputs.
     pub(crate) fn step(&self, input: Input) {
         self.driver.step(input);
+    }
+
+    /// Waits one period. While no run or start begins, a node with hundreds of running containers waits for several,
+    /// since a survey would look at each of them and find little news.
+    pub(crate) async fn await_next_survey(&self, period: Duration) {
+        let (before, containers) =
+            self.driver.look(|core| (core.inventory().beginnings(), core.inventory().active_count()));
+        sleep(period).await;
+        for _ in 0..(containers / CONTAINERS_PER_PERIOD).min(MOST_FURTHER_PERIODS) {
+            if self.driver.look(|core| core.inventory().beginnings()) != before {
+                return;
+            }
+            sleep(period).await;
+        }
     }
 
     pub(crate) fn record_history(&self, what: Fact) {

@@ -175,6 +175,15 @@ impl ContainerPool {
         RunId(self.counters.run)
     }
 
+    /// Rises with each run and each container.
+    pub(crate) fn beginnings(&self) -> u64 {
+        self.counters.run + self.counters.container
+    }
+
+    pub(crate) fn active_count(&self) -> usize {
+        self.active.len()
+    }
+
     pub(crate) fn runs_begun_since(&self, run: RunId) -> u64 {
         self.counters.run - run.0
     }

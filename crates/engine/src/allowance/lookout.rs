@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::thresholds::JITTER_BYTES;
 use super::{Guard, REPORT_INTERVAL, STACK_BYTES};
 use crate::MemoryUse;
+use crate::memory::{LONGEST_REST_OF_LOOKS, MAX_SHARE_OF_LOOKS, processor_time};
 
 /// One for each engine. Its thread runs while any container is steady, and inherits the priority of a container's.
 #[derive(Debug, Clone, Default)]
@@ -58,9 +59,9 @@ impl Lookout {
 
     fn watch(&self) {
         let _vital = Vital;
-        let mut all = Vec::new();
+        let (mut all, mut rest) = (Vec::new(), REPORT_INTERVAL);
         loop {
-            thread::sleep(REPORT_INTERVAL);
+            thread::sleep(rest.clamp(REPORT_INTERVAL, LONGEST_REST_OF_LOOKS));
             let mut state = self.0.lock();
             all.extend(mem::take(&mut state.new));
             if all.is_empty() {
@@ -68,7 +69,7 @@ impl Lookout {
                 return;
             }
             drop(state);
-            all.retain(Steady::check);
+            rest = processor_time(|| all.retain(Steady::check)) * MAX_SHARE_OF_LOOKS;
         }
     }
 }

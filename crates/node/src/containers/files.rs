@@ -30,7 +30,7 @@ const MOST_PAUSE: Duration = Duration::from_secs(300);
 /// For a service that may write its first database without any request.
 const MOST_PAUSE_WITHOUT_REQUESTS: Duration = Duration::from_secs(15);
 /// While no disk fills, each container lengthens the time between two looks for those that are due by this.
-const SCAN_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(1);
+const SCAN_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(5);
 /// So that a container with very many files does not hide what the others write.
 const MEASURED_AT_ONCE: usize = 3;
 /// A measurement that takes longer, as on a hung disk, goes on without its turn.

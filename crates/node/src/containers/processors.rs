@@ -6,7 +6,6 @@ use std::time::Duration;
 use embermesh_core::Input;
 use embermesh_core::pressure::ProcessorUse;
 use embermesh_engine::{Engine, ProcessorTimes};
-use tokio::time::sleep;
 
 use super::table::ContainerTable;
 use crate::context::Context;
@@ -35,7 +34,7 @@ impl ProcessorMeter {
                 self.context.step(Input::ProcessorsUsed(used));
             }
             last = reading;
-            sleep(PERIOD).await;
+            self.context.await_next_survey(PERIOD).await;
         }
     }
 

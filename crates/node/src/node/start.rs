@@ -436,7 +436,7 @@ impl Parts {
     fn spawn_maintenance(self: &Arc<Self>) {
         self.spawn(|parts| async move {
             loop {
-                tokio::time::sleep(STATUS_EVERY).await;
+                parts.context.await_next_survey(STATUS_EVERY).await;
                 parts.publish_status();
                 parts.actions.exchange_where_due();
             }

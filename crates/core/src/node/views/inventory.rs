@@ -130,6 +130,16 @@ impl<'n> Inventory<'n> {
         })
     }
 
+    /// Rises with each run and each start.
+    pub fn beginnings(&self) -> u64 {
+        self.pool.beginnings()
+    }
+
+    /// How many containers a survey of the node looks at.
+    pub fn active_count(&self) -> usize {
+        self.pool.active_count()
+    }
+
     pub fn running(&self) -> usize {
         self.pool.containers().map(|c| c.runs().len()).sum()
     }
