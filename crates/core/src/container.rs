@@ -121,6 +121,8 @@ pub(crate) struct Start {
     pub(crate) awaits_code: bool,
     /// The engine has adopted the container, which stays frozen until its home has counted it again.
     pub(crate) awaits_permit: bool,
+    /// An earlier epoch has started the container, so it is older than `began_at` says.
+    pub(crate) is_inherited: bool,
 }
 
 /// What decides a paused container's place in the order of eviction.
@@ -208,7 +210,8 @@ impl Container {
 
     /// A container that survived from an earlier epoch of its node.
     pub fn found(action: ActionId, revision: Revision, slots: u32, memory_mb: u64, now: Time) -> Self {
-        Self { state: Lifecycle::Adopting, ..Self::new(action, revision, slots, memory_mb, now) }
+        let start = Start { began_at: now, is_inherited: true, ..Start::default() };
+        Self { state: Lifecycle::Adopting, start, ..Self::new(action, revision, slots, memory_mb, now) }
     }
 
     pub fn state(&self) -> Lifecycle {

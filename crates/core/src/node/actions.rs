@@ -37,6 +37,9 @@ impl Node {
         for number in Vec::from_iter(action.containers.iter().copied()) {
             self.note_end_cause(number, cause);
         }
+        // The change may mend a start that keeps failing.
+        self.actions.change(name, |action| action.warmth.forget_failures());
+        self.env.revivals.forget_tries(name, self.now);
         self.revoke_all(name, |_| true);
         // Instances start again where they ran, without waiting for gossip to show that they are missing.
         if let Some(instances) = instances {

@@ -20,7 +20,7 @@ const CRASH_COUNTS_US: Micros = 30 * SECOND;
 pub(in crate::node) struct Warmth {
     pub(in crate::node) share: u32,
     backoff: Option<Backoff>,
-    /// When a container last crashed or failed to load, and whether the crash before still counted then.
+    /// When a container last crashed or failed to start, and whether the crash before still counted then.
     crash: Aside<Option<(Time, bool)>>,
     pub(in crate::node) is_armed: bool,
     asked: Option<Wanted>,
@@ -66,6 +66,10 @@ impl Warmth {
         if self.asked.take().is_some_and(|wanted| now.since(wanted.until) < cfg.max_hold_us) {
             self.declines_until = Some(now + cfg.max_hold_us);
         }
+    }
+
+    pub(in crate::node) fn forget_failures(&mut self) {
+        (self.backoff, self.declines_until) = (None, None);
     }
 
     /// Asks for so many containers once, unless such a start has lately failed.

@@ -52,6 +52,13 @@ impl Revivals {
         }
     }
 
+    /// What made its starts fail may have been mended.
+    pub(in crate::node) fn forget_tries(&mut self, action: &ActionId, now: Time) {
+        if let Some(revival) = self.0.iter_mut().find(|it| it.action == *action && it.tries > 0) {
+            (revival.tries, revival.due_at) = (0, now);
+        }
+    }
+
     pub(in crate::node) fn has(&self, action: &ActionId) -> bool {
         self.0.iter().any(|revival| revival.action == *action)
     }
@@ -80,11 +87,12 @@ impl Revival {
     pub(in crate::node) fn after(container: &Container, drain: &Drain, memory: Memory<'_>) -> Option<Self> {
         use EndCause::*;
         let usual = || Self { used_at: container.idle_since, ..Self::recalled(&container.action, memory) };
+        let has_lived = container.start.is_inherited || memory.now.since(container.start.began_at) >= LEAST_LIFE_US;
         match is_revived(container, memory).then(|| end_cause(container, memory.actions, drain))? {
             Drained => Some(Self { due_at: memory.now, ..usual() }),
             Outdated | VolumeNeeded | SecretChanged | VariablesChanged => Some(usual()),
             Evicted => Some(Self { spare_mb: memory.cfg.memory_mb / SPARE_DIVISOR, ..usual() }),
-            Broken | Revoked => (memory.now.since(container.start.began_at) >= LEAST_LIFE_US).then(usual),
+            Broken | Revoked => has_lived.then(usual),
             Idle | Limit | Spread | Operator | Deleted | Duplicate | Released => None,
         }
     }
@@ -97,14 +105,14 @@ impl Revival {
     fn next_step(&self, action: &Action, is_calm: bool, offers: &Offers, starts: Starts<'_>) -> Step {
         let Starts { now, pool, memory, hosts, copies, .. } = starts;
         let runs_here = action.staying(pool).any(|(_, container)| container.state().is_copy());
-        let mut at_peers = copies.owners(action).filter(|(peer, _)| hosts.peers.is_serving(peer));
+        let at_peers = || copies.owners(action).filter(|(peer, _)| hosts.peers.is_serving(peer)).map(|(_, it)| it);
         if action.deleted || runs_here {
             Step::Forget
         } else if now < self.due_at || !action.containers.is_empty() || action.switch.is_some() {
             Step::Wait
-        } else if at_peers.any(|(_, advert)| advert.containers() > 0) || self.tries >= MOST_TRIES {
+        } else if at_peers().any(|advert| advert.has_copy()) || self.tries >= MOST_TRIES {
             Step::Forget
-        } else if copies.awaits_container(action) {
+        } else if at_peers().any(|advert| advert.starting > 0) || copies.awaits_container(action) {
             Step::Wait
         } else if starts.drain.is_active() || !hosts.fits(&action.spec) {
             offers.choose_heir(action, |_| true, memory, hosts).map_or(Step::Wait, Step::StartAt)

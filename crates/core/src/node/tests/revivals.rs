@@ -21,6 +21,13 @@ impl Rig {
         rig
     }
 
+    fn fails_starts(&mut self) {
+        for container in Vec::from_iter(self.node.pool.numbers()) {
+            self.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Init });
+            self.step(Input::RemoveEnded { container });
+        }
+    }
+
     fn to_recall(&self) -> Vec<String> {
         self.node.inventory().services_to_recall().iter().map(|action| action.name().to_owned()).collect()
     }
@@ -43,10 +50,7 @@ fn a_start_that_fails_is_tried_eight_times_ever_more_rarely() {
     let mut rig = Rig::recalled(800, &["a"]);
     let tries = (0..300).filter(|_| {
         let has_started = !rig.revives().is_empty();
-        for container in Vec::from_iter(rig.node.pool.numbers()) {
-            rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Init });
-            rig.step(Input::RemoveEnded { container });
-        }
+        rig.fails_starts();
         has_started
     });
     let tries = Vec::from_iter(tries);
@@ -108,4 +112,36 @@ fn a_service_returns_after_a_change_or_a_late_crash_but_not_after_its_removal() 
 fn with_an_idle_timeout_a_service_waits_for_its_next_request() {
     let (rig, ..) = Rig::with_idle_services(IdleServices::Remove).with_warm(app("a"));
     assert_eq!(rig.to_recall(), [""; 0]);
+}
+
+#[test]
+fn a_service_whose_start_at_a_peer_fails_is_started_here() {
+    let mut rig = Rig::recalled(800, &["a"]);
+    rig.peer("n2");
+    rig.advert("n2", &app("a"), Advert { starting: 1, ..Advert::EMPTY });
+    assert_eq!(rig.revives(), [""; 0]);
+    rig.advert("n2", &app("a"), Advert::EMPTY);
+    assert_eq!(rig.revives(), ["a"]);
+}
+
+#[test]
+fn a_service_that_crashes_just_after_a_restart_of_the_agent_returns() {
+    let (mut rig, container) = (Rig::new(), 1);
+    rig.step(Input::ContainerFound { found: 0, number: container, spec: app("a"), paused_mb: Some(50), swap_mb: 0 });
+    rig.step(Input::ContainerAdopted { container, paused: true, was_running: true });
+    rig.step(Input::ContainerDied { container });
+    rig.step(Input::RemoveEnded { container });
+    assert_eq!(rig.revives(), ["a"]);
+}
+
+#[test]
+fn a_start_that_keeps_failing_is_tried_at_once_after_a_change_of_its_variables() {
+    let (mut rig, mut tries) = (Rig::recalled(800, &["a"]), 0);
+    while tries < 5 {
+        tries += rig.revives().len();
+        rig.fails_starts();
+    }
+    assert_eq!(rig.revives(), [""; 0]);
+    rig.step(Input::VariablesChanged { action: app("a").action.clone() });
+    assert_eq!(rig.revives(), ["a"]);
 }
