@@ -93,10 +93,8 @@ impl Node {
             // The next start has its turn like any other.
             return self.touch(&name);
         }
-        if failure == StartFailure::Init {
-            action.warmth.note_crash(self.now);
-        }
         if failure != StartFailure::Away {
+            action.warmth.note_crash(self.now);
             action.warmth.start_failed(self.now, &self.env.cfg);
         }
         // An engine that fails again and again may lack an image that a peer has.

@@ -194,6 +194,22 @@ fn outdated_instances_stay_while_new_ones_keep_crashing_here_or_at_a_peer() {
 }
 
 #[test]
+fn an_update_whose_containers_the_engine_cannot_make_says_so() {
+    let (mut rig, _) = Rig::new().with_workers(4);
+    let new = newer(&worker(4));
+    rig.step(Input::ActionChanged { spec: new.clone() });
+    assert_eq!(rig.loses(1).len(), 1);
+    for _ in 0..2 {
+        assert_eq!(rig.loses(5).len(), 0);
+        let container = rig.starting()[0];
+        rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Engine });
+        rig.step(Input::RemoveEnded { container });
+    }
+    assert_eq!(rig.loses(5).len(), 0);
+    assert_eq!(rig.node.copies().shortfall(&new), Some(Shortfall::Losses));
+}
+
+#[test]
 fn an_update_goes_on_although_not_all_instances_have_room() {
     let (mut rig, old) = Rig::with(Config { memory_mb: 1024, ..Config::default() }).with_workers(8);
     rig.step(Input::ActionChanged { spec: newer(&worker(8)) });
