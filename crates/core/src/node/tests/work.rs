@@ -197,3 +197,12 @@ fn a_forced_pause_grants_no_job_and_is_not_undone_by_one() {
     rig.computes(container, 0, 30);
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
 }
+
+#[test]
+fn among_very_many_idle_servers_the_last_asked_is_measured() {
+    let mut rig = Rig::with(Config { memory_mb: 100_000, ..Config::default() });
+    let containers = Vec::from_iter((0..130).map(|n| rig.warm(&neighbour(&format!("app{n}")))));
+    rig.pass(60 * SECOND);
+    let measured = rig.node.inventory().measured_containers();
+    assert_eq!([0, 129].map(|n| measured.contains(&containers[n])), [false, true]);
+}

@@ -1,5 +1,7 @@
 //! What the driver, people's tables and tests ask about this node's containers, leases and intents.
 
+use std::cmp::Reverse;
+
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RunId};
 use crate::node::Action;
@@ -16,7 +18,7 @@ use crate::parts::pool::ContainerPool;
 use crate::placement::WorkloadKind;
 use crate::time::{Micros, Time};
 
-/// The most containers of each kind, with and without requests, whose processor time is measured.
+/// The most containers whose processor time is measured, of each kind: under load, instances that stay on, and idle servers.
 const MOST_MEASURED: usize = 128;
 
 /// A lease, held by this node or granted by it.
@@ -200,7 +202,11 @@ impl<'n> Inventory<'n> {
         let is_loaded = |c: &Container| c.is_under_load(self.now, self.memory.processors);
         let loaded = self.pool.active().filter(|(_, container)| is_loaded(container));
         let others = self.pool.active().filter(|(_, c)| c.may_work(self.now, self.memory.cfg) && !is_loaded(c));
-        loaded.take(MOST_MEASURED).chain(others.take(MOST_MEASURED)).map(|(number, _)| number).collect()
+        let (instances, mut servers): (Vec<_>, Vec<_>) = others.partition(|(_, it)| it.workload.stays_on());
+        // A server's work mostly begins with a request.
+        servers.sort_by_key(|(_, it)| Reverse((it.is_working(), it.work.0.asked_at)));
+        let kinds = [loaded.collect(), instances, servers];
+        kinds.into_iter().flat_map(|kind| kind.into_iter().take(MOST_MEASURED)).map(|(number, _)| number).collect()
     }
 
     /// Whether the service is in a hold: a switch without a trial.
