@@ -396,20 +396,25 @@ fn an_images_own_signal_gets_past_its_shells_from_the_agent_from_docker_and_from
 
 #[test]
 #[ignore = "needs Docker and Python"]
-fn a_stop_by_docker_gives_a_server_its_stop_timeout() {
+fn a_stop_by_docker_gives_a_server_its_stop_timeout_and_a_signal_that_it_takes() {
     let prelude = "import os, signal, time
 signal.signal(15, lambda *_: (time.sleep(1), open('/data/count', 'ab', buffering=0).write(b'x'), os._exit(0)))
 ";
     let python = Image::of_python_alone("stopped");
-    let image = python.running(&(prelude.to_owned() + include_str!("../services/server.py")), &[]);
+    let program = prelude.to_owned() + include_str!("../services/server.py");
+    let image = python.running(&program, &[]);
+    let derived = image.running(&program, &["--stop-signal=SIGQUIT"]);
     let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
     let user = User::of(&mesh);
-    user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data --no-pause", image.0));
-    let container = mesh[1].containers()[0]["container_id"].clone();
-    docker(&["stop", &mesh.docker.name(container.as_str().unwrap())]);
-    until("the node knows of the end", || mesh[1].containers().iter().all(|it| it["container_id"] != container));
-    assert_eq!(get(&mesh, "/count"), 2);
-    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+    for image in [&image.0, &derived.0] {
+        user.types(0, &format!("embermesh deploy web --no-upload --image {image} --volume /data --no-pause"));
+        let container = mesh[1].containers()[0]["container_id"].clone();
+        docker(&["stop", &mesh.docker.name(container.as_str().unwrap())]);
+        until("the node knows of the end", || mesh[1].containers().iter().all(|it| it["container_id"] != container));
+        assert_eq!(get(&mesh, "/count"), 2);
+        user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+        until("its containers are gone", || mesh[1].containers().is_empty());
+    }
 }
 
 #[test]

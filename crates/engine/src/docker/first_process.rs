@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bollard::models::ContainerInspectResponse;
+use bollard::query_parameters::KillContainerOptionsBuilder;
 use futures::StreamExt as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -32,8 +33,15 @@ pub(super) struct FirstProcess {
     container: String,
     pid: Pid,
     pub(super) stop_signal: Signal,
-    /// Its children, if it was deaf before any signal. A process that has had one may have dropped its handler.
-    noted: Mutex<Option<Vec<Pid>>>,
+    /// As it was before any signal. A process that has had one may have dropped its handler.
+    noted: Mutex<Option<Deafness>>,
+}
+
+#[derive(Debug)]
+enum Deafness {
+    /// No signal reaches these children.
+    Full(Vec<Pid>),
+    ExceptToSigterm,
 }
 
 /// Lets a stopped first process run again, also if its stop is given up.
@@ -70,18 +78,31 @@ impl FirstProcess {
         !self.is_deaf() && Process::of(self.pid).is_deaf(self.stop_signal)
     }
 
-    /// To be called while it serves, for [`Self::has_swallowed_signal`].
+    /// To be called while it serves, for [`Self::complete_stop`].
     pub(super) fn note_deafness(&self) {
-        let children = self.is_deaf().then(|| running_children(self.pid));
-        *self.noted.lock() = children;
+        let full = self.is_deaf().then(|| Deafness::Full(running_children(self.pid)));
+        *self.noted.lock() = full.or_else(|| self.takes_only_sigterm().then_some(Deafness::ExceptToSigterm));
     }
 
-    /// Whether the stop signal that Docker has just sent has left programs behind it untold. True at most once.
-    pub(super) fn has_swallowed_signal(&self) -> bool {
-        let Some(noted) = self.noted.lock().take() else { return false };
-        let children = running_children(self.pid);
-        // New children may be the commands of a trap.
-        self.is_deaf() && !children.is_empty() && (!self.may_have_trap() || children == noted)
+    /// Tells the programs that the stop signal which Docker has just sent has not reached. Acts at most once. The caller sets the
+    /// deadline.
+    pub(super) async fn complete_stop(&self, api: &Api) {
+        let noted = self.noted.lock().take();
+        match noted {
+            Some(Deafness::Full(noted)) => {
+                let children = running_children(self.pid);
+                // New children may be the commands of a trap.
+                if self.is_deaf() && !children.is_empty() && (!self.may_have_trap() || children == noted) {
+                    self.stop_programs_behind(api).await;
+                }
+            }
+            // A daemon that shuts down takes no more requests, so it is asked only by an agent that may not signal.
+            Some(Deafness::ExceptToSigterm) if self.is_running() && kill(self.pid, Signal::SIGTERM).is_err() => {
+                let signal = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+                api.docker().kill_container(&self.container, Some(signal)).await.ok();
+            }
+            Some(Deafness::ExceptToSigterm) | None => {}
+        }
     }
 
     pub(super) fn is_alone(&self) -> bool {

@@ -231,9 +231,7 @@ impl Container {
                 return;
             }
             let end = async {
-                if first.has_swallowed_signal() {
-                    first.stop_programs_behind(&api).await;
-                }
+                first.complete_stop(&api).await;
                 first.until_ended().await;
                 server.close();
             };
