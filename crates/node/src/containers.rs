@@ -441,12 +441,12 @@ impl Containers {
             let charge_mb = containers.engine_call(container, EngineCall::Pause).await;
             containers.pager.report_swap(container);
             containers.volumes.note_pause(container);
+            containers.attend_pause(container);
             // An eviction may follow at once, and the last search may be minutes old.
             if let Some(local) = containers.get(container).filter(|_| charge_mb.is_some()) {
                 tokio::time::timeout(LAST_SEARCH, containers.search.search(container, &local)).await.ok();
             }
             containers.context.step(Input::PauseEnded { container, charge_mb });
-            containers.attend_pause(container);
         });
     }
 
