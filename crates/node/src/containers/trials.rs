@@ -132,7 +132,7 @@ impl Containers {
         let driver = self.context.driver();
         let deadline = Instant::now() + Duration::from_micros(driver.look(|core| core.cfg().exit_patience_us(new)));
         for trial in driver.look(|core| core.inventory().trials_overtaken_by(new)) {
-            self.trials.note_lapsed(&trial, TrialLapse::Overtaken);
+            self.trials.answer(&trial, as_failure(Err(TrialLapse::Overtaken.to_string())));
             self.context.step(Input::TrialCancelled { trial: trial.clone() });
             while Instant::now() < deadline && driver.look(|core| core.inventory().has_container_of(&trial)) {
                 sleep(EXIT_POLL).await;
