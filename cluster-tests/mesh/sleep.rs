@@ -205,41 +205,47 @@ fn under_pressure_an_idle_app_gives_up_what_only_its_start_touched_and_keeps_wha
     assert!(waited.iter().all(|pages| *pages < 200), "{waited:?}");
 }
 
-/// Its start fills so many `MB`, which compress well. A call reads the first `mb` of them.
-const LOADS: &str = "import os, zlib
+/// Its start fills so many `MB`, which compress well. A call writes to each page of the first `mb`, and tells how
+/// much it has read from a disk for that.
+const LOADS: &str = "import os, resource, zlib
 loaded = bytearray(MB << 20)
 for at in range(0, len(loaded), 4096):
     loaded[at:at + 256] = os.urandom(256)
 def main(args):
-    return {'sum': zlib.crc32(memoryview(loaded)[:args['mb'] << 20])}
+    read_mb = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_inblock >> 11
+    before_mb = read_mb()
+    loaded[:args['mb'] << 20:4096] = b'x' * (args['mb'] << 8)
+    return {'sum': zlib.crc32(memoryview(loaded)[:args['mb'] << 20]), 'read_mb': read_mb() - before_mb}
 ";
 
 #[test]
 #[ignore = "needs root, Python, zswap, and a host without swap"]
-fn starts_stay_compressed_until_more_apps_come_and_then_only_what_no_call_has_touched_goes_to_the_disk() {
+fn starts_stay_compressed_until_more_apps_come_and_then_what_a_call_has_written_does_not_go_to_the_disk() {
     let swap = Swap::of(4096);
     let _zswap = Zswap::before(&swap);
     let mesh = Plan::nodes(1).each(with_budget("4GiB")).start();
     let node = &mesh[1];
-    let sum = |name: &str, mb: u64| node.run(name, &json!({"mb": mb})).result["sum"].as_u64().unwrap();
+    let call = |name: &str, mb: u64| {
+        let result = node.run(name, &json!({"mb": mb})).result;
+        ["sum", "read_mb"].map(|key| result[key].as_u64().unwrap())
+    };
     let add = |name: &str, mb: u64| {
         let exec = json!({"kind": "python:3", "code": LOADS.replace("MB", &mb.to_string())});
         node.create(name, &json!({"exec": exec, "limits": {"memory": mb + 48}}));
-        sum(name, 1);
+        call(name, 1);
     };
     (0..9).for_each(|number| add(&format!("app{number}"), 80));
     until("all starts are compressed", || compressed_starts(node) == 9);
-    let visited = sum("app0", 30);
+    let [sum, _] = call("app0", 60);
     assert!(swap.read_and_written_mb().iter().all(|mb| *mb < 50), "{:?}", swap.read_and_written_mb());
 
     node.restart_in_place();
     add("large", 350);
     (0..9).rev().for_each(|left| until("another start has left zswap", || compressed_starts(node) <= left));
     until("the starts are on the disk", || swap.read_and_written_mb()[1] > 600);
-    let read_mb = || swap.read_and_written_mb()[0];
-    let before_mb = read_mb();
-    assert_eq!(sum("app0", 30), visited);
-    assert!(read_mb() - before_mb < 20, "{} MB were read", read_mb() - before_mb);
+    let [later_sum, read_mb] = call("app0", 60);
+    assert_eq!(later_sum, sum);
+    assert!(read_mb < 10, "{read_mb} MB were read");
 }
 
 fn compressed_starts(node: &Agent) -> usize {

@@ -95,18 +95,23 @@ impl Drop for Swap {
     }
 }
 
-/// The host's zswap as `embermesh swap on` leaves it, until this value is dropped.
+/// The host's zswap as `embermesh swap on` leaves it, until this value is dropped. The kernel reads nothing ahead meanwhile,
+/// so a page that comes from zswap costs no read of its neighbours on the disk.
 pub(crate) struct Zswap {
-    settings_before: [(&'static str, String); 2],
+    settings_before: [(&'static str, String); 3],
 }
 
 impl Zswap {
     const CONSENT: &str = "/run/embermesh-swap.zswap";
 
     pub(crate) fn before(_turn: &Swap) -> Self {
-        let files = ["/sys/module/zswap/parameters/enabled", "/sys/module/zswap/parameters/max_pool_percent"];
+        let files = [
+            "/sys/module/zswap/parameters/enabled",
+            "/sys/module/zswap/parameters/max_pool_percent",
+            "/proc/sys/vm/page-cluster",
+        ];
         let zswap = Self { settings_before: files.map(|file| (file, fs::read_to_string(file).unwrap())) };
-        fs::write(files[0], "Y").and(fs::write(Self::CONSENT, "33")).unwrap();
+        fs::write(files[0], "Y").and(fs::write(files[2], "0")).and(fs::write(Self::CONSENT, "33")).unwrap();
         zswap
     }
 }

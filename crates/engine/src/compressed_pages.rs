@@ -1,7 +1,8 @@
-//! Moves the pages of a container's start from zswap to the disk, and leaves those that its runs have touched since.
+//! Moves the pages of a container's start from zswap to the disk, and leaves those that its runs have written to since.
 //!
 //! The kernel has no call for that. So a file lists each page with its place in the swap. A page that still has that place is
-//! read, and paged out again while zswap is off. All calls block.
+//! read, and paged out again while zswap is off. Only a write costs a page its place, so one that a run has only read goes too,
+//! unless it is in memory. All calls block.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -169,7 +170,7 @@ impl Process {
         })
     }
 
-    /// Brings the page back into memory, if it has not been there since it was listed.
+    /// Brings the page back into memory, if it still lies where it was listed.
     fn read_if_unmoved(&self, page: &Page) -> bool {
         let mut entry = [0; ENTRY_BYTES];
         self.pagemap.read_exact_at(&mut entry, page.number * ENTRY_BYTES as u64).is_ok()
