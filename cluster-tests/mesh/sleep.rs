@@ -246,6 +246,8 @@ fn starts_stay_compressed_until_more_apps_come_and_then_what_a_call_has_written_
     let [later_sum, read_mb] = call("app0", 60);
     assert_eq!(later_sum, sum);
     assert!(read_mb < 10, "{read_mb} MB were read");
+    let [_, unvisited_mb] = call("app4", 60);
+    assert!(unvisited_mb > 0, "an app without such a call has read nothing either");
 }
 
 fn compressed_starts(node: &Agent) -> usize {
