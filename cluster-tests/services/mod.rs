@@ -24,6 +24,7 @@ pub(crate) mod siblings;
 mod sign_in;
 mod sleep;
 mod snapshots;
+mod spread;
 mod stops;
 mod streams;
 mod switches;

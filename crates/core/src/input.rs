@@ -517,6 +517,19 @@ pub enum Input {
     ServiceRecalled {
         spec: Arc<ActionSpec>,
     },
+    /// The service was in the registry when this node started. It counts for the spread, wherever it runs.
+    ServiceStored {
+        spec: Arc<ActionSpec>,
+    },
+    /// A deployment has chosen that node for the service. It counts there before it is published.
+    ServicePlaced {
+        action: ActionId,
+        node: NodeId,
+    },
+    /// Ends an [`OfferVolume`](crate::Output::OfferVolume), whether the volume has moved or not.
+    VolumeOfferEnded {
+        action: ActionId,
+    },
 }
 
 /// What a container's connections have carried since the last report, as a server's or as a client's. An end counts as bytes.

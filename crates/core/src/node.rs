@@ -46,6 +46,7 @@ use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Event, Output};
+use crate::parts::apps::Apps;
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
@@ -93,7 +94,9 @@ pub use pool::page_outs::{PageOut, Pager};
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
 pub use services::workers::Shortfall;
-pub use views::{Activations, Copies, Hosts, IntentView, Inventory, LeaseView, Memory, Placement, UnfinishedView};
+pub use views::{
+    Activations, Copies, Hosts, IntentView, Inventory, LeaseView, Memory, Placement, Spread, UnfinishedView,
+};
 
 /// The protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -154,6 +157,7 @@ struct Env {
     absences: Absences,
     pager: Pager,
     revivals: Revivals,
+    apps: Apps,
     random: Random,
     effects: Effects,
     /// The use of memory has changed since claims were last served.
@@ -234,6 +238,7 @@ impl Node {
                 absences: Absences::default(),
                 pager: Pager::default(),
                 revivals: Revivals::default(),
+                apps: Apps::default(),
                 random: Random::new(seed),
                 effects: Effects::default(),
                 memory_moved: false,

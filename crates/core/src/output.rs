@@ -200,7 +200,8 @@ pub enum Output {
     ServiceRests {
         container: u64,
     },
-    /// Move the service's volume to that peer, for as long as [`offers_volume`](crate::node::Memory::offers_volume) holds.
+    /// Move the service's volume to that peer, for as long as [`offers_volume`](crate::node::Spread::offers_volume) holds.
+    /// Ends with [`Input::VolumeOfferEnded`](crate::Input::VolumeOfferEnded).
     OfferVolume {
         action: ActionId,
         heir: NodeId,

@@ -542,6 +542,12 @@ impl Actions {
         kept_warm.into_iter().for_each(|action| self.report_revision(&Entity::Action(action)));
     }
 
+    pub(crate) fn report_services(&self) {
+        for service in self.registry().all::<Action>(|action| action.service().is_some()) {
+            self.context.step(Input::ServiceStored { spec: self.catalog().spec(&service) });
+        }
+    }
+
     /// Reports a new revision or a deletion to the part that acts on it. The core retires the containers of older ones.
     pub(crate) fn report_revision(&self, entity: &Entity) {
         let Head { collection, namespace, name, revision, .. } = &**entity;

@@ -8,7 +8,7 @@
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |
-//! | `moving`, `evacuation`, `offers` | giving one volume away, all of them, and one for want of memory |
+//! | `moving`, `evacuation`, `offers` | giving one volume away, all of them, and one that the core offers |
 //! | `leaving` | handing this node's copies on |
 //! | `saving`, `pulling`, `filling` | the files' way out as a tar or as pieces, and their way in |
 //! | `snapshots` | the daily ones, and going back to one |
@@ -349,6 +349,18 @@ impl Volumes {
     fn is_primary(&self, volume: &StoredVolume) -> bool {
         volume.title.is_primary_at(self.context.id())
             && self.published_term(volume).is_none_or(|it| it <= volume.title.term)
+    }
+
+    /// Of how many of this node's volumes each peer has the copy.
+    fn copies_by_peer(&self) -> BTreeMap<NodeId, usize> {
+        let mut copies = BTreeMap::new();
+        for folder in self.index().all() {
+            let title = &folder.volume.title;
+            if let Some(copy) = title.copy.as_ref().filter(|_| title.role == Role::Primary) {
+                *copies.entry(copy.node.clone()).or_default() += 1;
+            }
+        }
+        copies
     }
 
     fn check_primary(&self, volume: &StoredVolume) -> Result<(), Objection> {

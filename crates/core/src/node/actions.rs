@@ -11,6 +11,7 @@ use crate::parts::backlog::Search;
 impl Node {
     pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
         self.want_cells(&spec, 0);
+        self.env.apps.on_published(&spec, self.now);
         let name = spec.action.clone();
         self.end_one_offs(&name);
         let asks = &spec.constraints;
@@ -90,6 +91,9 @@ impl Node {
     pub(super) fn handle_deleted(&mut self, action: &ActionId, revision: &Revision) {
         self.env.prices.void_action(action, &mut self.env.effects);
         self.end_one_offs(action);
+        if self.env.apps.get(action).is_none_or(|app| app.spec.revision < *revision) {
+            self.env.apps.remove(action);
+        }
         if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
             self.end_action(action);
             self.abandon_switch(action);

@@ -199,6 +199,9 @@ impl Node {
             Input::ConnectionClosed { container } => self.handle_connection_closed(container),
             Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
             Input::WakeRequested { container, wake } => self.handle_wake(container, wake),
+            Input::ServiceStored { spec } => self.env.apps.on_stored(&spec, self.now),
+            Input::ServicePlaced { action, node } => self.env.apps.on_placed(action, node, self.now),
+            Input::VolumeOfferEnded { action } => self.env.apps.end_volume_offer(&action),
             Input::ServiceRecalled { spec } => {
                 self.env.revivals.add(Revival::recalled(&spec.action, self.memory()));
                 self.learn_spec(spec);

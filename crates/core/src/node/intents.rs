@@ -7,11 +7,13 @@
 //! | `askers` | the peers that are told of an intent |
 //! | `vetoes` | the peers' side of an intent |
 //! | `offers` | the rounds for only copies that get a successor before they are evicted |
+//! | `relief`, `spreading` | the offers of a node that pages, and of one that has more services than a peer |
 //! | `work` | the vetoes of programs that work between requests |
 
 pub(super) mod askers;
 mod offers;
-mod relief;
+pub(super) mod relief;
+mod spreading;
 mod vetoes;
 mod work;
 

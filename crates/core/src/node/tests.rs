@@ -45,6 +45,7 @@ mod sequences;
 mod shares;
 mod sleep;
 mod slow_starts;
+mod spread;
 mod stale_starts;
 mod starts;
 mod streams;

@@ -11,6 +11,7 @@
 //! | [`Queues`] | how many calls wait, and how many slots they can count on |
 //! | [`Candidates`] | which peer to ask for a slot or a start |
 //! | [`Placement`] | where the driver puts a trial, a switch or a volume |
+//! | [`Spread`] | how many services each node has, and which should move |
 //! | [`Inventory`] | which containers, leases and intents this node has, for the driver |
 //! | [`Activations`] | which own calls have not ended, for the driver |
 
@@ -23,6 +24,7 @@ mod inventory;
 mod memory;
 mod placement;
 mod queues;
+mod spread;
 mod starts;
 
 use super::{Env, Node};
@@ -39,6 +41,8 @@ pub(super) use memory::{Ahead, Holdings, Need, Pauses, Survey, Usage, Victim};
 pub use placement::Placement;
 pub(super) use placement::without_volume;
 pub(super) use queues::{Queues, Supply};
+pub(super) use spread::Move;
+pub use spread::Spread;
 pub(super) use starts::Starts;
 
 impl Node {
@@ -98,7 +102,11 @@ impl Node {
 
     pub fn placement(&self) -> Placement<'_> {
         let Self { peers, .. } = self;
-        Placement { peers, costs: self.costs(), hosts: self.hosts(), memory: self.memory() }
+        Placement { peers, costs: self.costs(), hosts: self.hosts(), memory: self.memory(), spread: self.spread() }
+    }
+
+    pub fn spread(&self) -> Spread<'_> {
+        Spread { apps: &self.env.apps, hosts: self.hosts(), memory: self.memory() }
     }
 
     pub fn inventory(&self) -> Inventory<'_> {

@@ -26,7 +26,7 @@ pub enum EndCause {
     Drained,
     #[error("another version serves now")]
     Outdated,
-    #[error("it moves to a node that has fewer instances")]
+    #[error("it moves to a node that has fewer instances or services, or that it prefers")]
     Spread,
     #[error("its volume is moved or filled")]
     VolumeNeeded,

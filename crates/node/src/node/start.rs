@@ -398,6 +398,7 @@ impl Node {
                 (parts.membership.clone(), parts.actions.catalog().clone(), parts.context.clone());
             lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
+        parts.actions.report_services();
         parts.actions.report_kept_warm();
         let (actions, context) = (parts.actions.clone(), parts.context.clone());
         lifecycle.track(async move { vital(crate::containers::running_services::keep(&actions, &context)).await });

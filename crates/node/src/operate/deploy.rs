@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::{ActionId, NodeId};
+use embermesh_core::{ActionId, Input, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
@@ -233,6 +233,9 @@ impl Operations {
         let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
         let mut nodes = self.trial_nodes(entry);
+        if let Some(node) = nodes.first().filter(|_| spec.is_service()) {
+            self.context.step(Input::ServicePlaced { action: spec.action.clone(), node: node.clone() });
+        }
         let plan_for = |first: &NodeId| {
             let plan = self.context.driver().look(|core| core.placement().trial_plan(old.as_deref(), &spec, first));
             if plan.values().sum::<u32>() > 1 { plan } else { BTreeMap::new() }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use embermesh_core::NodeId;
 use embermesh_core::volume::Term;
+use embermesh_core::{ActionId, Input, NodeId};
 use embermesh_proto::v1;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::Marker;
@@ -91,6 +91,8 @@ impl MeshVolumes<'_> {
             None => self.node_for_volume(&service, &[]),
         };
         let node = node.or_else(best).ok_or_else(|| self.no_node_for_volume(&service))?;
+        let action = ActionId::new(&service.namespace, &service.name);
+        self.context.step(Input::ServicePlaced { action, node: node.clone() });
         let command =
             v1::CreateVolumeCommand { namespace: service.namespace.clone(), service: service.name.clone(), paths };
         self.members.create_volume(&node, command, DISK_TIMEOUT).await

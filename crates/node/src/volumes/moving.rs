@@ -103,11 +103,15 @@ impl Volumes {
         timeout(CALL_TIMEOUT, self.on_disk(volume, StoredVolume::sync_files)).await.ok();
         delivered.map_err(|_| undelivered(heir))?;
         self.tell(volume, heir, MoveStep::Moved);
-        let Some(spec) = self.spec_of(volume).ok().filter(|_| had_container) else { return Ok(Arrival::Serves) };
-        Ok(match undone.run_until_cancelled(try_for_slot(self.context.clone(), spec)).await {
+        Ok(if had_container { self.start_at_heir(volume, undone).await } else { Arrival::Serves })
+    }
+
+    pub(super) async fn start_at_heir(&self, volume: &StoredVolume, undone: &CancellationToken) -> Arrival {
+        let Ok(spec) = self.spec_of(volume) else { return Arrival::Serves };
+        match undone.run_until_cancelled(try_for_slot(self.context.clone(), spec)).await {
             Some(Err(Refusal::InitFailed | Refusal::StartFailed | Refusal::NoCapacity { .. })) => Arrival::FailsToStart,
             _ => Arrival::Serves,
-        })
+        }
     }
 
     /// Tells the heir of a given volume, once.

@@ -1,9 +1,9 @@
-//! Moves a volume that the core offers to a peer, because this node keeps paging.
+//! Moves a volume that the core offers to a peer, because this node keeps paging or the mesh is uneven.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::{ActionId, NodeId};
+use embermesh_core::{ActionId, Input, NodeId};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,13 +15,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 impl Volumes {
     /// One volume moves at a time. The core makes the others' offers again later.
     pub(crate) fn spawn_offer(self: &Arc<Self>, service: ActionId, heir: NodeId) {
-        let Ok(alone) = self.offering.clone().try_lock_owned() else { return };
+        let alone = self.offering.clone().try_lock_owned();
         let volumes = self.clone();
         self.context.lifecycle().for_one_call(Box::pin(async move {
-            if let Err(error) = volumes.offer(&service, &heir).await {
+            if alone.is_ok()
+                && let Err(error) = volumes.offer(&service, &heir).await
+            {
                 tracing::info!(%service, %heir, %error, "an offered volume has not moved");
             }
             drop(alone);
+            volumes.context.step(Input::VolumeOfferEnded { action: service });
         }));
     }
 
@@ -34,7 +37,7 @@ impl Volumes {
         let (volume, _job) = self.begin_job(&key).await?;
         let undone = CancellationToken::new();
         let until_visited = async {
-            while self.context.driver().look(|core| core.memory().offers_volume(service)) {
+            while self.context.driver().look(|core| core.spread().offers_volume(service)) {
                 sleep(LOOK_EVERY).await;
             }
             undone.cancel();
@@ -44,6 +47,11 @@ impl Volumes {
             biased;
             never = until_visited => never,
             arrival = Box::pin(self.move_to(&volume, heir, &undone)) => arrival?,
+        };
+        // Nobody has asked for this move, so even a service that had no container has to show that it starts there.
+        let arrival = match arrival {
+            Arrival::Serves => self.start_at_heir(&volume, &undone).await,
+            Arrival::FailsToStart => arrival,
         };
         match arrival {
             Arrival::Serves => Ok(()),

@@ -49,7 +49,8 @@ impl Volumes {
     pub(super) fn copiers_of(&self, volume: &StoredVolume) -> Result<Vec<NodeId>, Error> {
         let spec = self.spec_of(volume)?;
         let holder = volume.title.copy.as_ref().map(|copy| &copy.node);
-        Ok(self.context.driver().look(|core| core.placement().volume_copiers(&spec, holder)))
+        let copies = self.copies_by_peer();
+        Ok(self.context.driver().look(|core| core.placement().volume_copiers(&spec, holder, &copies)))
     }
 
     async fn copy_or_confirm(self: &Arc<Self>, known: &StoredVolume) -> Result<(), Error> {

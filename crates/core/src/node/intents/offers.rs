@@ -28,16 +28,17 @@ impl Node {
             if action.moves.offered_at(number).is_some_and(is_recent) || self.quotas.is_limited(&action.spec) {
                 continue;
             }
-            self.offer(number);
+            self.offer(number, None);
         }
     }
 
-    /// Begins the rounds for a container's successor. Returns false if no peer has room.
-    pub(super) fn offer(&mut self, number: u64) -> bool {
+    /// Begins the rounds for a container's successor, at any peer or `only` at one. Returns false if none has room.
+    pub(super) fn offer(&mut self, number: u64, only: Option<NodeId>) -> bool {
         let Some(action) = self.actions.get(&self.pool[number].action) else { return false };
-        let Some(heir) = self.offers.choose_heir(action, |_| true, self.memory(), self.hosts()) else { return false };
+        let may_ask = |peer: &NodeId| only.as_ref().is_none_or(|only| only == peer);
+        let Some(heir) = self.offers.choose_heir(action, may_ask, self.memory(), self.hosts()) else { return false };
         let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&heir, &action.spec);
-        self.successions.begin_offer(number, self.now, self.now + overdue_after(start_us));
+        self.successions.begin_offer(number, only, self.now, self.now + overdue_after(start_us));
         self.timers.disarm_all(&Timer::Successors);
         self.successors_due();
         true

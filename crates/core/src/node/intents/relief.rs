@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use crate::container::{Cause, Container, Lifecycle, VISIT_US};
-use crate::ids::ActionId;
 use crate::node::membership::offers::movable;
 use crate::node::views::{Memory, without_volume};
 use crate::node::{Action, Node};
@@ -12,7 +11,7 @@ use crate::output::{IntentKind, Output};
 use crate::time::{Micros, SECOND};
 
 /// A container that has had a run within this time stays.
-const LEAST_IDLE_US: Micros = 60 * SECOND;
+pub(in crate::node) const LEAST_IDLE_US: Micros = 60 * SECOND;
 /// Less is not worth a move.
 const LEAST_RELIEF_MB: u64 = 16;
 
@@ -50,7 +49,7 @@ impl Node {
             return false;
         }
         if action.spec.constraints.volume_label.is_none() {
-            return !self.quotas.is_limited(&action.spec) && self.offer(number);
+            return !self.quotas.is_limited(&action.spec) && self.offer(number, None);
         }
         // Each move needs a call, so an idle volume can't wander.
         let unpinned = Action::new(Arc::new(without_volume(&action.spec)), action.hash);
@@ -66,7 +65,7 @@ impl Node {
     }
 }
 
-fn is_replaced(number: u64, memory: Memory<'_>) -> bool {
+pub(super) fn is_replaced(number: u64, memory: Memory<'_>) -> bool {
     let container = &memory.pool[number];
     memory.actions.get(&container.action).is_some_and(|action| action.moves.has_replaced(number))
         && !container.has_local_data
@@ -76,19 +75,11 @@ fn is_replaced(number: u64, memory: Memory<'_>) -> bool {
 }
 
 /// Many servers give a cookie to any monitor or crawler, so only sessions that clients have used count.
-fn has_no_visitors(container: &Container, memory: Memory<'_>) -> bool {
+pub(in crate::node) fn has_no_visitors(container: &Container, memory: Memory<'_>) -> bool {
     let Memory { now, cfg, .. } = memory;
     let could_pause = container.takes_work() && container.unused() && container.veto(now, cfg).is_none();
     (container.state() == Lifecycle::Paused || (container.is_service() && could_pause && !container.never_pauses))
         && !container.has_used_sessions(now)
         && container.connections == 0
         && now.since(container.idle_since) >= LEAST_IDLE_US
-}
-
-impl Memory<'_> {
-    /// Whether the move of an offered volume may go on. A visitor ends it.
-    pub fn offers_volume(&self, name: &ActionId) -> bool {
-        let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(self.pool));
-        containers.all(|(_, container)| has_no_visitors(container, *self))
-    }
 }

@@ -29,6 +29,7 @@ impl Node {
         self.review_work();
         self.review_workers();
         self.review_revivals();
+        self.review_spread();
         self.follow_fitness();
     }
 

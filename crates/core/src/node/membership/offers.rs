@@ -6,7 +6,7 @@
 //! ```
 //!
 //! An offer removes nothing. A server may hold logins, so the original serves until its memory is wanted. `intents::relief` makes
-//! offers for a node that pages.
+//! offers for a node that pages, and `intents::spreading` for one that has more services than a peer.
 
 use std::cmp::Reverse;
 
@@ -29,7 +29,7 @@ pub(in crate::node) struct Offers {
     pub(in crate::node) is_armed: bool,
     /// Until then this node takes no offer, since it has evicted an only copy itself. Between its runs it looks roomy.
     full_until: Aside<Time>,
-    /// A node that pages makes no further offer before then.
+    /// The node offers no further idle app before then.
     relief_at: Aside<Time>,
     /// The offers that gossip may not show in their heirs' room yet. That room bounds their number.
     unseen: Vec<Unseen>,
@@ -110,7 +110,7 @@ impl Offers {
         self.unseen.push(Unseen { heir: heir.clone(), memory_mb, until: now + cfg.news_within_us() });
     }
 
-    /// Returns whether a node that pages may make its next offer now.
+    /// Returns whether the node may offer its next idle app now.
     pub(in crate::node) fn take_relief_turn(&mut self, now: Time) -> bool {
         let is_due = now >= self.relief_at.0;
         if is_due {

@@ -46,6 +46,8 @@ struct Succession {
     /// The container is in use or under `min_warm`. Otherwise it is an idle last copy.
     is_needed: bool,
     heir: Option<Heir>,
+    /// An offer that evens the mesh out goes to no other peer.
+    only: Option<NodeId>,
     declined: BTreeSet<NodeId>,
     /// The rounds in a row in which the heir was silent, or none was found.
     misses: u32,
@@ -56,7 +58,7 @@ struct Succession {
 
 impl Succession {
     fn new(is_needed: bool, now: Time, until: Time) -> Self {
-        Self { is_needed, heir: None, declined: BTreeSet::new(), misses: 0, next_round: now, until }
+        Self { is_needed, heir: None, only: None, declined: BTreeSet::new(), misses: 0, next_round: now, until }
     }
 }
 
@@ -130,8 +132,8 @@ impl Successions {
         self.0.get(&number)?.heir.as_ref()
     }
 
-    pub(in crate::node) fn begin_offer(&mut self, number: u64, now: Time, until: Time) {
-        self.0.insert(number, Succession::new(false, now, until));
+    pub(in crate::node) fn begin_offer(&mut self, number: u64, only: Option<NodeId>, now: Time, until: Time) {
+        self.0.insert(number, Succession { only, ..Succession::new(false, now, until) });
     }
 
     pub(super) fn remove(&mut self, number: u64) {
@@ -230,7 +232,8 @@ impl Successions {
         let shares: BTreeMap<_, _> = hosts.warm_shares(action, false).into_iter().collect();
         let askable = |peer: &NodeId| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
         if !drain.is_active() {
-            return offers.choose_heir(action, askable, memory, hosts).map(|peer| Heir { peer, containers: 1 });
+            let may_ask = |peer: &NodeId| askable(peer) && succession.only.as_ref().is_none_or(|only| only == peer);
+            return offers.choose_heir(action, may_ask, memory, hosts).map(|peer| Heir { peer, containers: 1 });
         }
         let ranked = hosts.starters(action).filter(|(name, _)| askable(name)).filter_map(|(name, peer)| {
             let advert = hosts.peers.owners(action.hash).find(|(owner, _)| *owner == name).map(|(_, advert)| advert);

@@ -208,6 +208,8 @@ impl Node {
         self.env.memory_moved = true;
         self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
+        let is_evicted = end_cause(&container, &self.actions, &self.drain) == EndCause::Evicted;
+        self.env.apps.note_end(&container.action, container.idle_since, is_evicted.then_some(self.now));
         if let Some(revival) = Revival::after(&container, &self.drain, self.memory()) {
             self.env.revivals.add(revival);
             // A node that drains may be gone before its next period.

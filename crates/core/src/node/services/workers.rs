@@ -5,7 +5,7 @@
 //!
 //! | the crew | what happens |
 //! | --- | --- |
-//! | lacks instances | they are dealt out to the nodes that have the fewest, and start together |
+//! | lacks instances | they are dealt out to the nodes and zones that have the fewest, and start together |
 //! | has *outdated* ones, of an earlier revision | one node after the other replaces its own, a batch at a time |
 //! | is spread unevenly | the node with the most ends a batch, which is then dealt out |
 //! | keeps crashing at some node | nothing is replaced or moved |

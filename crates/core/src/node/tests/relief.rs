@@ -75,7 +75,7 @@ fn a_new_app_is_tried_where_memory_is_free_or_else_where_least_is_paged() {
 }
 
 #[test]
-fn volumes_stay_on_a_node_while_their_limits_fit_it_and_then_go_to_the_least_loaded() {
+fn a_node_takes_volumes_only_while_their_limits_fit_it_and_then_the_least_loaded_does() {
     let mut pool = Pool::of(1024);
     joins(&mut pool, "n2", Room::free(1024));
     let mut pinned_mb = BTreeMap::new();
@@ -143,9 +143,9 @@ fn volumes_are_offered_one_in_ten_seconds_and_a_visitor_ends_the_offer() {
     let out = pages(&mut pool, 5_000, 35);
     let volumes = Vec::from_iter(pick!(out, Output::OfferVolume { action, heir } => (action, heir.as_str())));
     assert_eq!(volumes, [(&all[9].action, "n2"), (&all[8].action, "n2")]);
-    assert!(pool.rig.node.memory().offers_volume(&all[9].action));
+    assert!(pool.rig.node.spread().offers_volume(&all[9].action));
     pool.call(&all[9]);
-    assert!(!pool.rig.node.memory().offers_volume(&all[9].action));
+    assert!(!pool.rig.node.spread().offers_volume(&all[9].action));
 }
 
 #[test]

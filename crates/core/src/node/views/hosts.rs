@@ -53,7 +53,8 @@ impl<'n> Hosts<'n> {
         !self.starters(action).any(|(name, peer)| self.prefers(name, spec, peer.room.fit(spec.memory_mb)))
     }
 
-    /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
+    /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order. A
+    /// zone gets its second only when each has one.
     pub(in crate::node) fn warm_shares(&self, action: &Action, with_self: bool) -> Vec<(&'n NodeId, u32)> {
         let wanted = action.spec.constraints.min_warm as usize;
         let wishes = self.wishes(&action.spec);
@@ -67,6 +68,13 @@ impl<'n> Hosts<'n> {
         let mut nodes =
             Vec::from_iter(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
         nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
+        let mut in_zones = BTreeMap::new();
+        let mut nodes = Vec::from_iter(nodes.into_iter().map(|(node, profile)| {
+            let nth_of_zone =
+                profile.zone().map_or(0, |zone| *in_zones.entry(zone).and_modify(|n| *n += 1).or_insert(0));
+            (node, (Reverse(profile.preference(wishes)), nth_of_zone))
+        }));
+        nodes.sort_by_key(|(_, order)| *order);
         let share = |place| (place..wanted).step_by(nodes.len()).count() as u32;
         nodes.iter().take(wanted).enumerate().map(|(place, (node, _))| (*node, share(place))).collect()
     }

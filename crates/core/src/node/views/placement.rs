@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::copies;
 use crate::ids::{ActionSpec, NodeId};
 use crate::node::Action;
-use crate::node::views::{Costs, HostRank, Hosts, Memory};
+use crate::node::views::{Costs, HostRank, Hosts, Memory, Spread};
 use crate::output::Fit;
 use crate::parts::peer_view::PeerView;
 use crate::time::{Micros, SECOND};
@@ -20,11 +19,14 @@ const MOST_SUCCESSORS: usize = 256;
 
 /// The greatest gets a volume's copy. The order of the fields is the rule.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct CopyRank {
+struct CopyRank<'n> {
     has_copy: bool,
     is_serving: bool,
     is_in_other_zone: bool,
-    weight: u64,
+    /// The copies of this node's volumes that it has. It gets those volumes if this node is lost.
+    copies: Reverse<usize>,
+    /// Each node begins with the next by name, so that the first copies of all nodes go to different peers.
+    turn: Reverse<(bool, &'n NodeId)>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,10 +36,12 @@ pub struct Placement<'n> {
     pub(in crate::node) hosts: Hosts<'n>,
     pub(in crate::node) memory: Memory<'n>,
     pub(in crate::node) peers: &'n PeerView,
+    pub(in crate::node) spread: Spread<'n>,
 }
 
 impl Placement<'_> {
-    /// The nodes that may try a revision, the best first.
+    /// The nodes that may try a revision, the best first. Of those with free memory, a service stays where it is, and a new
+    /// one goes to the node with the least load.
     pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
         let wishes = self.hosts.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
@@ -57,9 +61,14 @@ impl Placement<'_> {
             (rank, room.ready_mb, name)
         });
         let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
-        nodes.sort_by_key(|(rank, name)| {
+        let counts = if spec.is_service() { self.spread.counts(Some(&spec.action)) } else { BTreeMap::new() };
+        let present = self.spread.nodes_of(&spec.action);
+        nodes.sort_by_cached_key(|(rank, name)| {
             let succeeds = rank.fit == Fit::Ready && self.has_instance_to_replace(name, spec);
-            Reverse((rank.has_runtime, rank.has_room, rank.preference, succeeds, *rank, **name == *self.hosts.id))
+            let apps = counts.get(*name).filter(|_| rank.fit == Fit::Ready);
+            let spread = apps.map(|apps| (present.contains(name), Reverse(self.spread.load(name, *apps))));
+            let is_own = **name == *self.hosts.id;
+            Reverse((rank.has_runtime, rank.has_room, rank.preference, succeeds, spread, *rank, is_own))
         });
         nodes.into_iter().map(|(_, name)| name.clone()).collect()
     }
@@ -137,7 +146,7 @@ impl Placement<'_> {
         own.map(|_| self.hosts.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
     }
 
-    /// Where a new volume goes. It pins its service, which may grow, so a node takes it only while the limits of all such
+    /// Where a new volume goes: where a new service would. But it pins its service, which may grow, so a node takes it only while the limits of all such
     /// services fit its memory. Otherwise the least loaded does. `pinned_mb` has those limits by node.
     pub fn volume_node(&self, spec: &ActionSpec, pinned_mb: &BTreeMap<NodeId, u64>) -> Option<NodeId> {
         let spec = &without_volume(spec);
@@ -172,21 +181,28 @@ impl Placement<'_> {
     }
 
     /// The peers that may have the copy, the best first. They have the labels that the service requires, except a node's name.
-    pub fn volume_copiers(&self, spec: &ActionSpec, holder: Option<&NodeId>) -> Vec<NodeId> {
+    /// `copies` has the number of this node's volumes of which each peer has the copy.
+    pub fn volume_copiers(
+        &self,
+        spec: &ActionSpec,
+        holder: Option<&NodeId>,
+        copies: &BTreeMap<NodeId, usize>,
+    ) -> Vec<NodeId> {
         let mut spec = without_volume(spec);
         spec.constraints.require.retain(|label| !label.starts_with("node="));
         let fitting =
             self.hosts.profiles().filter(|(_, profile)| profile.is_some_and(|it| it.fits(self.hosts.wishes(&spec))));
-        let mut peers = Vec::from_iter(fitting.map(|(node, _)| node.clone()).filter(|node| *node != *self.hosts.id));
-        peers.sort_by_key(|node| {
+        let mut peers = Vec::from_iter(fitting.map(|(node, _)| node).filter(|node| *node != self.hosts.id));
+        peers.sort_by_key(|&node| {
             Reverse(CopyRank {
                 has_copy: Some(node) == holder,
                 is_serving: self.peers.is_serving(node),
                 is_in_other_zone: !self.hosts.is_in_own_zone(node),
-                weight: copies::weight(spec.action.name(), node),
+                copies: Reverse(copies.get(node).copied().unwrap_or(0)),
+                turn: Reverse((node < self.hosts.id, node)),
             })
         });
-        peers
+        peers.into_iter().cloned().collect()
     }
 
     /// This node's veto of a peer's intent to move the volume here.

@@ -7,7 +7,7 @@ use crate::ids::NodeId;
 use crate::node::Action;
 use crate::node::views::{Copies, Starts};
 use crate::output::{Advert, Fit, Room};
-use crate::placement::WorkloadKind;
+use crate::placement::{Profile, WorkloadKind};
 
 /// A replacement or a move takes at most one in so many instances away at a time, and at least one.
 const INSTANCES_PER_BATCH: u32 = 4;
@@ -31,6 +31,13 @@ struct Post<'n> {
     room: Option<Room>,
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Zone<'n> {
+    Named(&'n str),
+    /// A node without a zone shares none.
+    Alone(&'n NodeId),
+}
+
 /// The greatest gets the next instance. The order of the fields is the rule.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -38,6 +45,7 @@ struct Rank {
     has_room: bool,
     preference: usize,
     containers: Reverse<u32>,
+    containers_in_zone: Reverse<u32>,
     weight: u64,
 }
 
@@ -88,16 +96,18 @@ impl<'n> Crew<'n> {
 
     /// Deals the missing instances out one by one. With each turn, one more peer that starts none is passed over.
     pub(super) fn own_part(&self, missing: u32, turns: usize) -> u32 {
+        let mut zones = self.zones();
         let mut hosts = Vec::from_iter(self.hosts().map(|post| (post, 0)));
-        hosts.sort_by_key(|(post, _)| Reverse(self.rank(post, 0)));
+        hosts.sort_by_key(|(post, _)| Reverse(self.rank(post, 0, &zones)));
         for _ in 0..turns.min(hosts.len()) {
             if let Some(at) = hosts.iter().position(|(post, _)| !self.is_own(post) && post.advert.starting == 0) {
                 hosts.remove(at);
             }
         }
         for _ in 0..missing {
-            if let Some((_, dealt)) = hosts.iter_mut().max_by_key(|(post, dealt)| self.rank(post, *dealt)) {
+            if let Some((post, dealt)) = hosts.iter_mut().max_by_key(|(post, dealt)| self.rank(post, *dealt, &zones)) {
                 *dealt += 1;
+                zones.entry(self.zone_of(post)).and_modify(|containers| *containers = containers.saturating_add(1));
             }
         }
         hosts.iter().find(|(post, _)| self.is_own(post)).map_or(0, |(_, dealt)| *dealt)
@@ -130,16 +140,20 @@ impl<'n> Crew<'n> {
     /// How many instances this node should leave to the one that is dealt the next. Only the node with the most does so.
     pub(super) fn own_excess(&self) -> u32 {
         let spec = &self.action.spec;
-        let Some(heir) = self.hosts().max_by_key(|post| self.rank(post, 0)) else { return 0 };
+        let zones = self.zones();
+        let in_zone = |post: &Post<'n>| zones[&self.zone_of(post)];
+        let Some(heir) = self.hosts().max_by_key(|post| self.rank(post, 0, &zones)) else { return 0 };
         let preference = |post: &Post<'_>| self.starts.hosts.rank(post.node, spec, Fit::Ready).preference;
         let givers = self.all().filter(|post| preference(post) <= preference(heir));
-        let giver = givers.max_by_key(|post| (post.instances, self.action.hash.weight(post.node)));
+        let giver = givers.max_by_key(|post| (post.instances, in_zone(post), self.action.hash.weight(post.node)));
         if !giver.is_some_and(|giver| self.is_own(giver)) {
             return 0;
         }
         // Nothing is evicted for a move.
         let fitting = heir.room.map_or(0, |room| room.ready_mb / spec.memory_mb.max(1));
-        let excess = (self.own.instances.saturating_sub(heir.instances) / 2).min(self.batch());
+        let lead = self.own.instances.saturating_sub(heir.instances);
+        let evens_zones = lead > 0 && in_zone(&self.own).saturating_sub(in_zone(heir)) > 1;
+        let excess = (lead / 2).max(evens_zones.into()).min(self.batch());
         u64::from(excess).min(fitting) as u32
     }
 
@@ -157,7 +171,21 @@ impl<'n> Crew<'n> {
         !self.is_losing() && self.all().all(|post| post.advert.starting == 0 && post.advert.ending == 0)
     }
 
-    fn rank(&self, post: &Post<'_>, dealt: u32) -> Rank {
+    /// The containers in each zone.
+    fn zones(&self) -> BTreeMap<Zone<'n>, u32> {
+        let mut zones = BTreeMap::new();
+        for post in self.all() {
+            let containers = zones.entry(self.zone_of(post)).or_default();
+            *containers = post.containers().saturating_add(*containers);
+        }
+        zones
+    }
+
+    fn zone_of(&self, post: &Post<'n>) -> Zone<'n> {
+        self.starts.hosts.profile_of(post.node).and_then(Profile::zone).map_or(Zone::Alone(post.node), Zone::Named)
+    }
+
+    fn rank(&self, post: &Post<'n>, dealt: u32, zones: &BTreeMap<Zone<'n>, u32>) -> Rank {
         let spec = &self.action.spec;
         let needed_mb = spec.memory_mb.saturating_mul(u64::from(dealt) + 1);
         let host = self.starts.hosts.rank(post.node, spec, post.room.map_or(Fit::TooSmall, |it| it.fit(needed_mb)));
@@ -166,6 +194,7 @@ impl<'n> Crew<'n> {
             has_room: host.has_room,
             preference: host.preference,
             containers: Reverse(post.containers().saturating_add(dealt)),
+            containers_in_zone: Reverse(zones[&self.zone_of(post)]),
             weight: self.action.hash.weight(post.node),
         }
     }

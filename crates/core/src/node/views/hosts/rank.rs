@@ -36,7 +36,7 @@ pub(in crate::node) struct HostRank {
     pub(in crate::node) is_roomy: bool,
 }
 
-impl Hosts<'_> {
+impl<'n> Hosts<'n> {
     /// Ranks this node or a peer for a container that this node's calls will use.
     pub(in crate::node) fn rank(&self, node: &NodeId, spec: &ActionSpec, fit: Fit) -> HostRank {
         let profile = self.profile_of(node);
@@ -75,7 +75,7 @@ impl Hosts<'_> {
         }
     }
 
-    fn profile_of(&self, node: &NodeId) -> Option<&Profile> {
+    pub(in crate::node) fn profile_of(&self, node: &NodeId) -> Option<&'n Profile> {
         if node == self.id { Some(self.profile) } else { self.peers.get(node)?.profile.as_deref() }
     }
 }
