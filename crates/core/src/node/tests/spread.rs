@@ -379,11 +379,19 @@ fn a_service_without_a_volume_ends_only_when_its_successor_is_there() {
     let all = ["a", "b"].map(|name| site.has(app(name)));
     site.periods(60);
     let mut site = site.beside(&["n2"]);
-    let out = site.periods(13);
-    let (container, action) =
-        pick!(out, Output::Event(Event::Offered { container, action, .. }) => (*container, action)).next().unwrap();
-    assert!(!removes(&out, container));
-    site.pool.rig.advert("n2", all.iter().find(|spec| spec.action == *action).unwrap(), PAUSED);
+    let offer = |_| pick!(site.period(), Output::SendStartAhead { message, .. } => message.clone()).next();
+    let offer = (0..15).find_map(offer).unwrap();
+    let intent = offer.succeeds.unwrap();
+    let container = intent.container.number;
+    site.pool.step(Input::VetoReceived {
+        from: NodeId::new("n2"),
+        container: intent.container,
+        round: intent.round,
+        hold_us: 5 * SECOND,
+        reason: VetoReason::Successor,
+    });
+    assert!(!removes(&site.periods(5), container));
+    site.pool.rig.advert("n2", all.iter().find(|spec| spec.action == offer.action).unwrap(), PAUSED);
     let out = site.periods(600);
     assert_eq!(removal_of(&out, container).map(|removal| removal.cause), Some(EndCause::Spread));
     assert_eq!(site.pool.rig.node.containers().count(), 1);
