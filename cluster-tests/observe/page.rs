@@ -202,6 +202,18 @@ fn a_service_shows_where_its_volume_is_and_the_age_of_its_copy() {
 
 #[test]
 #[ignore = "needs Chromium and Python"]
+fn a_service_of_a_lost_node_is_shown_as_down_with_its_copy_and_the_command() {
+    let site = Site::with_lost_volume();
+    let mut page = page(&site.mesh);
+    page.until("document.querySelector('td .health')?.textContent == 'down'");
+    page.sees("The copy on n2 has the writes up to");
+    page.press("td a", "guest/web (service)");
+    page.sees("Deployment");
+    page.sees("embermesh volume recover web --namespace guest");
+}
+
+#[test]
+#[ignore = "needs Chromium and Python"]
 fn the_page_and_doctor_name_a_crash_loop_until_another_revision_is_deployed() {
     let site = Site::start(with_front_door());
     let user = User::of(&site.mesh);

@@ -6,6 +6,7 @@ mod backups;
 mod certificates;
 mod databases;
 mod deploying;
+mod down;
 pub(crate) mod exec;
 mod growth;
 mod healing;

@@ -19,6 +19,8 @@ tests:
       - {series: 'embermesh_disputed_activations', values: 0+0x27 1+0x3}
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 2+0x30}
+      - {series: 'embermesh_service_down', values: 0+0x30}
+      - {series: 'embermesh_service_down{action="restarting"}', values: _x30 1}
       - {series: 'embermesh_volumes_uncopied', values: 0+0x30}
       - {series: 'embermesh_volumes_nearly_full', values: 0+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
@@ -49,6 +51,8 @@ tests:
       - {series: 'embermesh_disputed_activations', values: 1+0x30}
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 1+0x30}
+      - {series: 'embermesh_service_down{action="db",instance="a"}', values: 1+0x30}
+      - {series: 'embermesh_service_down{action="db",instance="b"}', values: 1+0x30}
       - {series: 'embermesh_volumes_uncopied', values: 1+0x30}
       - {series: 'embermesh_volumes_nearly_full', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
@@ -63,6 +67,7 @@ tests:
           - {labels: '{alertname="EmbermeshNodeDown"}', value: 1}
           - {labels: '{alertname="EmbermeshPeersMissing"}', value: 1}
           - {labels: '{alertname="EmbermeshNodeAils"}', value: 1}
+          - {labels: '{alertname="EmbermeshServiceDown"}', value: 1}
           - {labels: '{alertname="EmbermeshActionFails"}', value: 1}
           - {labels: '{alertname="EmbermeshCallsRefused"}', value: 1}
           - {labels: '{alertname="EmbermeshCallsWait"}', value: 1}
@@ -76,3 +81,16 @@ tests:
           - {labels: '{alertname="EmbermeshIncident"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}
           - {labels: '{alertname="EmbermeshTlsProblem"}', value: 1}
+  - name: the alert for a service that is down names its copy and the command
+    interval: 1m
+    input_series:
+      - {series: 'embermesh_service_down{namespace="shop",action="db",node="n1",cause="volume",copy="n2",copy_as_of="2027-01-09 12:00:00 UTC"}', values: 1+0x5}
+    alert_rule_test:
+      - alertname: EmbermeshServiceDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: shop, action: db, node: n1, cause: volume, copy: n2, copy_as_of: '2027-01-09 12:00:00 UTC'}
+            exp_annotations:
+              summary: >-
+                shop/db is down, because n1 is away. Start that node, or run `embermesh volume recover db --namespace shop`.
+                The copy on n2 has the writes up to 2027-01-09 12:00:00 UTC.

@@ -17,6 +17,17 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: '{{ $labels.node }} is not well: {{ $labels.cause }}. `embermesh members` tells the mend.'}
+      - alert: EmbermeshServiceDown
+        expr: max by (job, namespace, action, node, cause, copy, copy_as_of) (embermesh_service_down) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ $labels.namespace }}/{{ $labels.action }} is down, because {{ $labels.node }} is away. Start that node, or
+            {{ if eq $labels.cause "pin" }}deploy the service with `--require node=OTHER`.
+            {{- else if $labels.copy }}run `embermesh volume recover {{ $labels.action }} --namespace {{ $labels.namespace }}`.
+            The copy on {{ $labels.copy }} has the writes up to {{ or $labels.copy_as_of "an unknown time" }}.
+            {{- else }}see `embermesh restore --service`, since no copy of its volume was found.{{ end }}
       - alert: EmbermeshActionFails
         expr: sum by (namespace, action) (rate(embermesh_action_calls_total{outcome="failed"}[5m])) / sum by (namespace, action) (rate(embermesh_action_calls_total[5m])) > 0.05
         for: 10m

@@ -35,7 +35,8 @@ use crate::context::Context;
 use crate::security::api_keys::Authenticator;
 use crate::security::caches;
 use crate::services::seats::Seats;
-use crate::services::{Services, most_connections};
+use crate::services::{self, Services, most_connections};
+use crate::volumes::mesh::down::DownServices;
 use tokio_util::sync::CancellationToken;
 
 mod access;
@@ -60,6 +61,7 @@ pub(crate) struct Ingress {
     actions: Arc<Actions>,
     sibling_seats: Seats,
     services: Arc<Services>,
+    down_services: Arc<DownServices>,
     context: Arc<Context>,
     has_settled: CancellationToken,
 }
@@ -70,6 +72,7 @@ impl Ingress {
         authenticator: Option<Arc<Authenticator>>,
         actions: Arc<Actions>,
         services: Arc<Services>,
+        down_services: Arc<DownServices>,
         context: Arc<Context>,
     ) -> Self {
         let sibling_seats = Seats::among(most_connections() / 4);
@@ -79,6 +82,7 @@ impl Ingress {
             actions,
             sibling_seats,
             services,
+            down_services,
             context,
             has_settled: CancellationToken::new(),
         }
@@ -152,11 +156,24 @@ impl Ingress {
         let mut report = self.services.report(action, &mut head);
         let revalidation = Revalidation::take(&mut head, action);
         let called = self.services.call(action, Request::from_parts(head, body), &mut report).await;
-        let mut response = called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?;
+        let mut response = match called {
+            Ok(response) => response,
+            Err(error) => return Err(Box::pin(self.refusal(action, error, report.id().clone())).await),
+        };
         if let Some(revalidation) = revalidation {
             revalidation.judge(&mut response);
         }
         heads::to_client(response)
+    }
+
+    /// If a lost node keeps the service down, the visitor is told that in place of the error.
+    async fn refusal(&self, action: &Arc<Action>, error: services::Error, id: HeaderValue) -> Refusal {
+        if error.status() == StatusCode::SERVICE_UNAVAILABLE
+            && let Some(down) = self.down_services.find(action).await
+        {
+            return Refusal::Down { problem: down.problem, id };
+        }
+        Refusal::Call { error, id }
     }
 
     fn seat(&self, namespace: &str, activity: &Activity) -> Result<(), Refusal> {

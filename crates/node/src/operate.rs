@@ -51,6 +51,7 @@ use crate::security::trust::Keyring;
 use crate::telemetry::event_view::{end_words, kind_name};
 use crate::volumes::Volumes;
 use crate::volumes::mesh::MeshVolumes;
+use crate::volumes::mesh::down::DownServices;
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
@@ -63,6 +64,7 @@ pub(crate) struct Operations {
     pub(crate) faults: Option<Arc<Faults>>,
     pub(crate) events: Arc<Events>,
     pub(crate) volumes: Arc<Volumes>,
+    pub(crate) down_services: Arc<DownServices>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) actions: Arc<Actions>,
     pub(crate) containers: Arc<Containers>,

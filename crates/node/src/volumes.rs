@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `mounter` | gives a volume to one container at a time, and undoes a failed deployment's changes. Its `hooks` answer the containers |
 //! | `seeding` | a new volume begins with the files of its service's container |
-//! | `mesh` | operators' commands for the volumes of all nodes |
+//! | `mesh` | operators' commands for the volumes of all nodes. Its `down` lists the services that a lost node keeps down |
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |

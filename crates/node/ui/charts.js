@@ -40,14 +40,27 @@ function chart({ series, scope }, lines, words) {
 
 /** It stands above all else, so that no screen is too small and no page of the list too short to show a failure.
  * @type {(mesh: Overview) => Child} */
-export function failing({ failing, failing_count: count, functions }) {
+export const failing = (mesh) => [downServices(mesh), mesh.failing_count > (mesh.down?.length ?? 0) && failingActions(mesh)];
+
+/** @type {(mesh: Overview) => Child} */
+export function downServices({ down = [] }) {
+  const named = down.slice(0, MOST_NAMED).map(({ namespace, service, found, mend }) =>
+    h('div', {}, h('b', {}, link({ namespace, action: service }, found)), '. To mend it, ',
+      mend.split('`').map((part, n) => (n % 2 ? h('code', {}, part) : part)), '.'));
+  const others = down.slice(MOST_NAMED).map(({ namespace, service }, n) =>
+    [n ? ', ' : 'Down as well: ', link({ namespace, action: service }, `${namespace}/${service}`)]);
+  return down.length > 0 && h('div.alarm', { 'data-key': 'down' }, named, others);
+}
+
+/** @type {(mesh: Overview) => Child} */
+function failingActions({ failing, failing_count: count, functions }) {
   const isService = functions.some(({ namespace, name, is_service }) => is_service && failing.includes(`${namespace}/${name}`));
   const noun = isService ? (count === 1 ? 'service' : 'action') : 'function';
   const links = failing.slice(0, MOST_NAMED).map((path, n) => {
     const [namespace, ...name] = path.split('/');
     return [n > 0 && ', ', link({ namespace, action: name.join('/') }, path)];
   });
-  return count > 0 && h('p.alarm', { 'data-key': 'failing' },
+  return h('p.alarm', { 'data-key': 'failing' },
     h('b', {}, `${counted(count, noun)} ${count === 1 ? 'is' : 'are'} failing: `), links,
     count > MOST_NAMED && [' and ', link({ ...place(), sort: 'failed', skip: '' }, `${number(count - MOST_NAMED)} more`)]);
 }

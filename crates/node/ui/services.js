@@ -1,7 +1,7 @@
 // A service: what became of its requests, what it has printed, and what is deployed.
 
 import { call, path } from './api.js';
-import { figures } from './charts.js';
+import { downServices, figures } from './charts.js';
 import { card, command, facts, h, heading, note, option, place, query } from './dom.js';
 import { clock, number, time } from './format.js';
 import { containers, health, table } from './tables.js';
@@ -27,6 +27,7 @@ export async function ofService(mesh, scaling) {
     () => call(route`mesh/v1/namespaces/${namespace}/restart/${action}`, '').then(() => 'its successors serve.'));
   return [
     heading(subject, h('span.dim', {}, 'service'), health(mesh.total), restart),
+    downServices(mesh),
     await attempt('Requests', requests),
     await attempt('Output', output),
     figures(mesh),

@@ -34,9 +34,11 @@ export function table(kind, heads, rows, empty = 'None.') {
 const alarming = (count, text = number(count)) => (count ? h('b.bad', {}, text) : '–');
 
 /** @type {(load: Load) => Child} */
-export const health = ({ health: word, crashes }) => (crashes
-  ? h('span.dot.health.failing', { title: `It has crashed ${crashes} times lately.` }, 'crash loop')
-  : h(`span.dot.health.${word ?? 'idle'}`, { title: HEALTH[word ?? 'idle'] }, word ?? 'idle'));
+export function health({ health: word, crashes, is_down }) {
+  if (is_down) return h('span.dot.health.failing', { title: 'It needs a node that is away.' }, 'down');
+  if (crashes) return h('span.dot.health.failing', { title: `It has crashed ${crashes} times lately.` }, 'crash loop');
+  return h(`span.dot.health.${word ?? 'idle'}`, { title: HEALTH[word ?? 'idle'] }, word ?? 'idle');
+}
 
 /** Failures that are over are no alarm.
  * @type {(load: Load, count: number, text?: string) => Child} */

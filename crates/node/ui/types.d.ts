@@ -7,7 +7,7 @@ type Child = Node | string | number | false | null | undefined | Child[];
 type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold' | 'wakes'> &
   Record<'cold_reasons' | 'refusal_reasons', Numbers> & { statuses?: (Numbers<'class' | 'requests'> & { answered_by: string })[] };
 type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb' | 'sleepers' | 'swap_mb'> &
-  Record<'p50_us' | 'p99_us', number | null> & { calls: Calls; bottleneck?: string; crashes?: number; health?: 'ok' | 'recovered' | 'flaky' | 'failing' };
+  Record<'p50_us' | 'p99_us', number | null> & { calls: Calls; bottleneck?: string; crashes?: number; is_down?: boolean; health?: 'ok' | 'recovered' | 'flaky' | 'failing' };
 type Price = { start_ms: number; resume_ms: number | null; held_mb: number | null; capacity?: number };
 type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; ailments: string[]; saturated: boolean; load: Load };
 type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 'revision' | 'state' | 'why'> &
@@ -30,6 +30,7 @@ interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 
   series: Load[];
   functions: { namespace: string; name: string; load: Load; price?: Price; is_service?: boolean }[];
   failing: string[];
+  down?: Texts<'namespace' | 'service' | 'found' | 'mend'>[];
   namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
   schedules: Schedule[];
   schedule_count: number;

@@ -6,6 +6,7 @@ pub mod backup;
 pub mod bundle;
 pub mod calls;
 pub mod deploy_api;
+pub mod down;
 pub mod event_api;
 pub mod fault_api;
 pub mod image;

@@ -359,6 +359,9 @@ pub struct Forgotten {
     pub node_id: String,
     /// One for each live peer that may still list the node.
     pub errors: Vec<String>,
+    /// The services that stay down without it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub down: Vec<crate::down::DownService>,
 }
 
 /// Body of `POST /mesh/v1/drain`.

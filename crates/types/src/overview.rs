@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::calls::Calls;
+use crate::down::DownService;
 use crate::event_api::{ScheduleView, TriggerView};
 use crate::mesh_api::{Container, EventView, Intent};
 
@@ -49,6 +50,9 @@ pub struct Overview {
     /// The recent crashes of up to 200 services that are in a crash loop, by `namespace/name`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub crash_loops: BTreeMap<String, u64>,
+    /// The services that a lost node keeps down.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub down: Vec<DownService>,
     pub namespaces: BTreeMap<String, Namespace>,
     /// The first hundred, by name.
     pub schedules: Vec<ScheduleView>,
@@ -89,7 +93,10 @@ pub struct Load {
     /// The recent crashes of services that are in a crash loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub crashes: Option<u64>,
-    /// It is left out if there was no call or crash loop.
+    /// A lost node keeps the service down, or one of these.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_down: bool,
+    /// It is left out if there was no call or crash loop, and nothing is down.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Only nodes see it.
@@ -217,6 +224,7 @@ impl Load {
         self.sleepers += more.sleepers;
         self.swap_mb += more.swap_mb;
         self.crashes = self.crashes.into_iter().chain(more.crashes).reduce(u64::saturating_add);
+        self.is_down |= more.is_down;
         self.bottleneck = self.bottleneck.take().into_iter().chain(more.bottleneck.clone()).min();
     }
 
@@ -229,7 +237,8 @@ impl Load {
 
     /// The health, also if the answer does not tell it.
     pub fn judged(&self) -> Option<Health> {
-        self.health.or(self.crashes.map(|_| Health::Failing)).or(self.latest_calls().map(|latest| {
+        let is_broken = self.is_down || self.crashes.is_some();
+        self.health.or(is_broken.then_some(Health::Failing)).or(self.latest_calls().map(|latest| {
             match latest.failures {
                 0 if self.calls.failed + self.calls.refused == 0 => Health::Ok,
                 0 => Health::Recovered,

@@ -346,11 +346,11 @@ pub(crate) enum OperatorCommand {
         nodes: NodesArgs,
     },
 
-    /// Remove a dead node from the members of all nodes; it may come back
+    /// Remove dead nodes from the members of all nodes; they may come back
     Forget {
-        /// The node's id, as `embermesh members` lists it
-        #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        node: String,
+        /// Their ids, as `embermesh members` lists them
+        #[arg(required = true, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        nodes: Vec<String>,
     },
 
     /// Inject faults and check how a mesh handles them

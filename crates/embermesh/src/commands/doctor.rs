@@ -238,13 +238,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     findings.extend(found.lines().map(|line| {
         Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
     }));
-    // A node that is too busy for a survey still gets the other checks.
-    if let Ok(Overview { crash_loops, .. }) = get(client, "/mesh/v1/overview?limit=1").await {
-        findings.extend(crash_loops.into_iter().map(|(service, crashes)| {
-            let found = format!("{service} is in a crash loop: it has crashed {crashes} times lately");
-            Finding::warning("services", found, format!("`embermesh action logs /{service}` shows why"))
-        }));
-    }
+    findings.extend(check_services(client).await);
     if let all @ [first, ..] = stopped_schedules(client).await?.as_slice() {
         let found = format!("{} stopped, such as /{}/{}", all.len(), first.namespace, first.name);
         findings.push(Finding::failed("schedules", found, first.problem.clone().unwrap_or_default()));
@@ -255,6 +249,22 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         view => findings.extend(trust::check(&view?, wall_ms())),
     }
     Ok(status)
+}
+
+async fn check_services(client: &Client) -> Vec<Finding> {
+    let Overview { down, crash_loops, .. } = match get(client, "/mesh/v1/overview?limit=1").await {
+        Ok(overview) => overview,
+        // A node that is too busy for a survey still gets the other checks.
+        Err(error) => {
+            return vec![Finding::warning("services", format!("they were not checked: {error}"), "try again")];
+        }
+    };
+    let down = down.into_iter().map(|service| Finding::failed("services", service.problem.found, service.problem.mend));
+    let crashing = crash_loops.into_iter().map(|(service, crashes)| {
+        let found = format!("{service} is in a crash loop: it has crashed {crashes} times lately");
+        Finding::warning("services", found, format!("`embermesh action logs /{service}` shows why"))
+    });
+    down.chain(crashing).collect()
 }
 
 /// Those that stay stopped. A node that has just restarted knows no peer yet, and its schedules wait for a vote.

@@ -199,7 +199,7 @@ async fn dispatch(
         OperatorCommand::Drain(args) => node::drain(&connect.await?, &args, output).await,
         OperatorCommand::Undrain(nodes) => node::undrain(&connect.await?, &nodes, output).await,
         OperatorCommand::Leave { force, nodes } => node::leave(&connect.await?, &nodes, force, output).await,
-        OperatorCommand::Forget { node } => node::forget(&connect.await?, &node, output).await,
+        OperatorCommand::Forget { nodes } => node::forget(&connect.await?, nodes, output).await,
         OperatorCommand::Doctor(args) => {
             let node =
                 AgentArgs { data_dir: args.data_dir.clone(), config: args.config.clone(), ..AgentArgs::default() };

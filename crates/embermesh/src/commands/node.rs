@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_types::mesh_api::{DrainOutcome, DrainRequest, Forgotten, LeaveRequest};
+use embermesh_types::mesh_api::{DrainOutcome, DrainRequest, Forgotten, LeaveRequest, Member, Members};
 use hyper::{Method, StatusCode};
 use serde_json::json;
 
@@ -85,12 +85,46 @@ pub(super) async fn leave(
     confirm(&answer, output, || format!("{node} leaves the mesh; its agent ends once it is empty"))
 }
 
-pub(super) async fn forget(client: &Client, node: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+/// A live node among them stops the command before it forgets any. Another failure concerns only its own node.
+pub(super) async fn forget(
+    client: &Client,
+    mut nodes: Vec<String>,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    nodes.sort();
+    nodes.dedup();
+    if let [node] = nodes.as_slice() {
+        return forget_one(client, node, output).await;
+    }
+    let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
+    let mut live = members.iter().filter(|member| !matches!(&*member.state, "dead" | "left"));
+    if let Some(Member { node_id, .. }) = live.find(|member| nodes.contains(&member.node_id)) {
+        return Err(CommandError::Conflict(format!(
+            "node {node_id} is live, so no node was forgotten: leave it out, or use `embermesh leave --node {node_id}` first"
+        )));
+    }
+    let mut exit = Exit::Ok;
+    for node in &nodes {
+        let outcome = forget_one(client, node, output).await.unwrap_or_else(|error| {
+            error.report(output);
+            error.exit()
+        });
+        if exit == Exit::Ok {
+            exit = outcome;
+        }
+    }
+    Ok(exit)
+}
+
+async fn forget_one(client: &Client, node: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = client.post(&path(Some(node), "forget"), &json!({})).await?;
-    let Forgotten { node_id, errors } = answer.parse()?;
+    let Forgotten { node_id, errors, down } = answer.parse()?;
     let (exit, by) =
         if errors.is_empty() { (Exit::Ok, "all live nodes") } else { (Exit::Unavailable, "only some nodes") };
     output.answer(&answer.body, || format!("{by} have forgotten {node_id}"))?;
+    for service in down {
+        output.remark(&format!("warning: {}\nhint: {}", service.problem.found, service.problem.mend));
+    }
     errors.iter().for_each(|error| output.remark(&format!("error: {error}")));
     Ok(exit)
 }

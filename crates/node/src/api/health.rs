@@ -40,7 +40,8 @@ pub(super) async fn metrics(front: Shared, request: Request) -> Answer {
     let only = (!grant.administers()).then(|| grant.namespace.clone());
     let (operations, context) = (&front.node.operations, front.node.context.clone());
     let ailments = if only.is_none() { operations.ailment_metrics() } else { String::new() };
-    let text = operations.render_metrics() + &ailments + &operations.usage_metrics(only.as_deref());
+    let down = operations.down_services.metrics(only.as_deref()).await;
+    let text = operations.render_metrics() + &ailments + &down + &operations.usage_metrics(only.as_deref());
     apart_if(true, move || {
         Ok(with_body(StatusCode::OK, PROMETHEUS, text + &context.telemetry().calls().metrics(only.as_deref())))
     })

@@ -1,6 +1,7 @@
 //! The answers that the node gives in the place of a service.
 
 use embermesh_engine::service::Body;
+use embermesh_types::mesh_api::Problem;
 use embermesh_types::service::KEY_HEADER;
 use embermesh_types::text::shortened;
 use http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -52,6 +53,11 @@ pub(super) enum Refusal {
     ResponseCoding,
     #[error("{error} (request {})", id.to_str().unwrap_or_default())]
     Call { error: services::Error, id: HeaderValue },
+    #[error(
+        "the request did not run: {}. Its operator can {} (request {})",
+        problem.found, problem.mend, id.to_str().unwrap_or_default()
+    )]
+    Down { problem: Problem, id: HeaderValue },
 }
 
 impl Refusal {
@@ -91,7 +97,12 @@ impl Refusal {
             Self::SignIn { cause, .. } => return cause.reason(),
             Self::WrongKey => "wrong_key",
             Self::Denied | Self::OtherSite => "forbidden",
-            Self::Connections(_) | Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call { .. } => {
+            Self::Connections(_)
+            | Self::Moved(_)
+            | Self::Unhealthy(_)
+            | Self::ResponseCoding
+            | Self::Call { .. }
+            | Self::Down { .. } => {
                 return None;
             }
         })
@@ -107,7 +118,7 @@ impl Refusal {
             Self::SignIn { cause, .. } => cause.status(),
             Self::Connections(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::Denied | Self::OtherSite => StatusCode::FORBIDDEN,
-            Self::Unhealthy(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unhealthy(_) | Self::Down { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseCoding => StatusCode::BAD_GATEWAY,
             Self::Call { error, .. } => error.status(),
         }

@@ -24,6 +24,7 @@ use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
 use crate::tenants;
+use crate::volumes::mesh::down;
 
 pub(super) struct Service {
     pub(super) node: Arc<Parts>,
@@ -254,11 +255,12 @@ impl Mesh for Service {
                     .map_err(|_| convert::bad("scope", "the services and a timeout in JSON"))?;
                 serde_json::to_vec(&self.node.containers.search.search_services(&namespace, &search).await)
             }
+            down::SUBJECT => serde_json::to_vec(&self.node.operations.down_services.copies_here()),
             "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
                 return Err(Status::invalid_argument(format!(
-                    "`{what}` can't be inspected: try containers, databases, overview, schedules, settings, status, use or usage"
+                    "`{what}` can't be inspected: try containers, copies, databases, overview, schedules, settings, status, use or usage"
                 )));
             }
         };

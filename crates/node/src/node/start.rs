@@ -64,6 +64,7 @@ use crate::telemetry::Telemetry;
 use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
 use crate::telemetry::metrics::Metrics;
 use crate::volumes::Volumes;
+use crate::volumes::mesh::down::DownServices;
 use crate::volumes::mounter::{Hooks, Mounter};
 use crate::volumes::seeding::Seeder;
 
@@ -307,19 +308,21 @@ impl Node {
             ));
             let certificates =
                 Arc::new(Certificates::new(certificate_folder, actions.clone(), membership.clone(), context.clone()));
-            let ingress = Arc::new(Ingress::new(
-                certificates.clone(),
-                authenticator,
-                actions.clone(),
-                services.clone(),
-                context.clone(),
-            ));
             let volumes = Arc::new(Volumes::new(
                 mounter,
                 seeder,
                 actions.clone(),
                 containers.clone(),
                 membership.clone(),
+                context.clone(),
+            ));
+            let down_services = Arc::new(DownServices::new(volumes.clone()));
+            let ingress = Arc::new(Ingress::new(
+                certificates.clone(),
+                authenticator,
+                actions.clone(),
+                services.clone(),
+                down_services.clone(),
                 context.clone(),
             ));
             let events = Arc::new(Events {
@@ -339,6 +342,7 @@ impl Node {
                 faults,
                 events: events.clone(),
                 volumes: volumes.clone(),
+                down_services,
                 certificates: certificates.clone(),
                 actions: actions.clone(),
                 containers: containers.clone(),

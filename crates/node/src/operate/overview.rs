@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
+use embermesh_types::down::DownService;
 use embermesh_types::overview::{Function, Link, Load, Namespace, Node, Overview, Scope};
 use futures::future::{OptionFuture, join_all};
 use serde_json::json;
@@ -53,14 +54,17 @@ impl Operations {
             self.membership.peers().live().into_iter().filter(|(peer, _)| scope.covers_node(peer.as_str())).map(ask),
         );
         let own = scope.covers_node(self.context.id().as_str()).then(|| self.own_overview(scope.clone()));
-        let ((own, of_peers), operations) = (tokio::join!(OptionFuture::from(own), join_all(peers)), self.clone());
+        let down = self.down_services.list(|action| scope.covers(&action.namespace, &action.name));
+        let (own, of_peers, mut down) = tokio::join!(OptionFuture::from(own), join_all(peers), down);
+        down.retain(|service| scope.covers_node(&service.node));
+        let operations = self.clone();
         let parts = of_peers.into_iter().chain(own).filter_map(|json| serde_json::from_slice(&json?).ok());
         let complete = move || {
             let is_wide = scope.node.is_empty() && scope.action.is_empty();
             let is_shown = |entity: &Head| is_wide && scope.covers_namespace(&entity.namespace);
             let schedules = operations.actions.registry().all::<Schedule>(|schedule| is_shown(schedule));
             let triggers = operations.actions.registry().all::<Trigger>(|trigger| is_shown(trigger));
-            (schedules, triggers, operations.complete(scope, parts))
+            (schedules, triggers, operations.complete(scope, parts, down))
         };
         let (schedules, triggers, sum) = self.context.lifecycle().blocking().run(complete).await.ok()?;
         Some(Overview {
@@ -168,15 +172,17 @@ impl Operations {
         })
     }
 
-    /// Adds what no part tells: idle functions, prices, limits, and the nodes that gave no answer.
-    fn complete(&self, scope: Scope, parts: impl Iterator<Item = Overview>) -> Overview {
+    /// Adds what no part tells: idle functions, prices, limits, the nodes that gave no answer, and what is down.
+    fn complete(&self, scope: Scope, parts: impl Iterator<Item = Overview>, down: Vec<DownService>) -> Overview {
         let (began, registry) = (Instant::now(), self.actions.registry());
         let known =
             registry.all::<Action>(|entry| scope.node.is_empty() && scope.covers(&entry.namespace, &entry.name));
-        let mut sum = sum::of(
-            parts,
-            known.iter().map(|entry| ((entry.namespace.clone(), entry.name.clone()), Load::default())).collect(),
-        );
+        let mut actions: ByAction =
+            known.iter().map(|entry| ((entry.namespace.clone(), entry.name.clone()), Load::default())).collect();
+        for DownService { namespace, service, .. } in &down {
+            actions.entry((namespace.clone(), service.clone())).or_default().is_down = true;
+        }
+        let mut sum = sum::of(parts, actions);
         for function in &mut sum.functions {
             function.price = prices::of(&self.context, &function.namespace, &function.name);
             let entity = registry.get_any(&function.namespace, &function.name);
@@ -208,6 +214,7 @@ impl Operations {
             cluster: self.context.config().node.cluster.clone(),
             refresh_ms: (sum.refresh_ms + rest_ms(began)).clamp(LEAST_REFRESH_MS, MOST_REFRESH_MS),
             scope,
+            down,
             ..sum
         }
     }

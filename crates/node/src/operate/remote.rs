@@ -151,7 +151,9 @@ pub(crate) async fn forget_everywhere(operations: &Arc<Operations>, dead: &str) 
     if !was_known && errors.is_empty() {
         return Err(unknown(dead));
     }
-    Ok(Forgotten { node_id: dead.to_owned(), errors })
+    let mut down = operations.down_services.list(|_| true).await;
+    down.retain(|service| service.node == dead);
+    Ok(Forgotten { node_id: dead.to_owned(), errors, down })
 }
 
 pub(super) async fn run_at_peers<T: DeserializeOwned>(

@@ -1,5 +1,6 @@
 //! Operators' commands for the volumes of the mesh, at any node.
 
+pub(crate) mod down;
 mod replacing;
 
 use std::cmp::Reverse;

@@ -304,6 +304,7 @@ fn leading(cells: Vec<String>, subject: Subject) -> Row {
 /// Empty if nothing has failed, so that only the others take a second line in a narrow terminal.
 fn health(load: &Load) -> &'static str {
     match load.judged() {
+        _ if load.is_down => "down",
         Some(Health::Failing) => "failing",
         Some(Health::Flaky) => "flaky",
         Some(Health::Recovered) => "recovered",
