@@ -15,6 +15,7 @@ fn each_scenario_measures_its_calls_beside_a_limit() {
         ("async --connections 7", &["direct", "local"], Some(40.0)),
         ("tps --connections 10 --functions 3", &["direct", "local"], Some(500.0)),
         ("durable --connections 4", &["local", "durable"], None),
+        ("copies --connections 4", &["one copy", "two copies"], None),
         ("lease --connections 16 --functions 2", &["local", "leased"], None),
         ("reuse", &["local", "held lease", "new lease", "cold"], None),
     ] {

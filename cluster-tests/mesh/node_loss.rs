@@ -1,15 +1,17 @@
 //! Nodes go for good, with their data folders: accepted activations and records stay in the mesh.
 
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{fs, thread};
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::copies::copies;
 use crate::support::api::{action_path, annotation};
 use crate::support::clients::under_load;
-use crate::support::{Api, Mesh, Plan, distinct, until, within};
+use crate::support::{Api, Mesh, Plan, SOON, at_once, distinct, until, within};
 
 const LIST: &str = "/api/v1/namespaces/_/activations";
 const REPAIR: Duration = Duration::from_secs(60);
@@ -65,6 +67,108 @@ fn a_node_without_a_peer_for_the_second_copy_serves_only_callers_who_wait() {
     assert!(refusal.contains("journal.copies is 2") && refusal.contains("blocking=true"), "{refusal}");
     mesh[1].run("echo", &json!({}));
     assert_eq!((count(&mesh[1]), &mesh[1].status()["owed"]), (json!(1), &json!(0)));
+}
+
+#[test]
+fn by_default_a_202_survives_its_node_once_a_third_node_has_joined() {
+    let mut mesh = Mesh::of(2);
+    let gate = Gate::at_first_node(&mesh);
+    call_gated(&mesh[1]);
+    assert_eq!(kept_for_peers(&mesh[2]), 0, "two nodes keep one copy");
+    mesh.add("n3");
+    mesh.await_all_live();
+    until("new calls are copied", || {
+        call_gated(&mesh[1]);
+        kept_for_peers(&mesh[2]) + kept_for_peers(&mesh[3]) > 0
+    });
+    let ids = Vec::from_iter((0..5).map(|_| call_gated(&mesh[1])));
+    mesh.agent(1).kill();
+    fs::remove_dir_all(mesh[1].data_dir()).unwrap();
+    gate.open();
+    gate.expect_one_run_each(&mesh[2], &ids);
+}
+
+#[test]
+fn by_default_a_node_runs_and_accepts_202s_when_both_peers_stop_at_once() {
+    let mut mesh = Mesh::of(3);
+    let gate = Gate::at_first_node(&mesh);
+    let mut ids = Vec::from_iter((0..5).map(|_| call_gated(&mesh[1])));
+    assert!(kept_for_peers(&mesh[2]) + kept_for_peers(&mesh[3]) >= 5);
+    for number in [2, 3] {
+        mesh[number].signal(Signal::SIGTERM);
+    }
+    for number in [2, 3] {
+        assert!(mesh.agent(number).wait(SOON).success());
+    }
+    ids.push(call_gated(&mesh[1]));
+    gate.open();
+    gate.expect_one_run_each(&mesh[1], &ids);
+}
+
+#[test]
+fn by_default_no_202_is_refused_while_both_peers_restart() {
+    let mesh = Mesh::of(3);
+    let gate = Gate::at_first_node(&mesh);
+    gate.open();
+    let ids = Mutex::new(Vec::new());
+    let call = |_| {
+        let id = call_gated(&mesh[1]);
+        mesh[1].record(&id);
+        ids.lock().unwrap().push(id);
+    };
+    under_load(2, call, || {
+        until("the load has begun", || ids.lock().unwrap().len() >= 5);
+        at_once(2, |nth| mesh[2 + nth].restart_in_place());
+        let before = ids.lock().unwrap().len();
+        until("the load goes on", || ids.lock().unwrap().len() >= before + 5);
+    });
+    gate.expect_one_run_each(&mesh[1], &ids.into_inner().unwrap());
+}
+
+/// The action `gated`, with one slot in the mesh. Its calls note their runs, and end only when the gate is open.
+struct Gate {
+    runs: PathBuf,
+    opened: PathBuf,
+}
+
+impl Gate {
+    /// Returns when a call holds the slot, so that further ones wait in the journal.
+    fn at_first_node(mesh: &Mesh) -> Self {
+        let gate = Self { runs: mesh.place.file("runs"), opened: mesh.place.file("opened") };
+        let script = format!(
+            "#!/bin/sh\nwhile read -r l; do echo \"$l\" >> {}; until [ -e {} ]; do sleep 0.05; done; echo {{}} >&3; done\n",
+            gate.runs.display(),
+            gate.opened.display()
+        );
+        let exec = json!({"kind": "actionloop:1", "code": script, "binary": false});
+        mesh[1].create("gated", &json!({"exec": exec, "limits": {"instances": 1}}));
+        mesh.await_action("gated");
+        call_gated(&mesh[1]);
+        until("a call holds the slot", || gate.runs.exists());
+        gate
+    }
+
+    fn open(&self) {
+        fs::write(&self.opened, "").unwrap();
+    }
+
+    fn expect_one_run_each(&self, api: &Api, ids: &[String]) {
+        for id in ids {
+            within(REPAIR, "the call has a record", || (api.get(&format!("{LIST}/{id}")).status == 200).then_some(()));
+            let record = api.record(id);
+            assert_eq!(record["response"]["success"], true, "{record}");
+            assert_eq!(fs::read_to_string(&self.runs).unwrap().lines().filter(|line| line.contains(id)).count(), 1);
+        }
+    }
+}
+
+fn call_gated(api: &Api) -> String {
+    api.post(&action_path("gated"), &json!({})).expect(202)["activationId"].as_str().unwrap().to_owned()
+}
+
+fn kept_for_peers(api: &Api) -> u64 {
+    let metrics = String::from_utf8(api.get("/metrics").body).unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix("embermesh_journal_copies ")?.parse().ok()).unwrap()
 }
 
 fn lose_two(ends: [(usize, End); 2]) {

@@ -77,7 +77,7 @@ fn clocks(Evidence { scenario, run, faults, .. }: &Evidence) -> Option<Caveat> {
 fn folders(evidence: &Evidence) -> Option<Caveat> {
     evidence.has_lost_every_copy().then(|| {
         let says = "A data folder was lost that may have had the only copy of a 202. A 202 holds only while a copy \
-                    survives, and `journal.copies = 2` bears one failure at a time.";
+                    survives, and two copies bear one failure at a time.";
         Caveat::outside(says.to_owned(), &["202s are kept"])
     })
 }

@@ -1,4 +1,4 @@
-//! The rules by which an accepted activation survives its node (`journal.copies = 2`).
+//! The rules by which an accepted activation survives its node, by a second copy of its journal entry.
 //!
 //! The node that owes an activation is its *primary*. The primary forms a *pair* with a *backup*, and names a third node as
 //! the pair's *witness*. Each change of a journal entry is durable at the primary, then at the backup, and only then takes

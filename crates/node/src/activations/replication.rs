@@ -1,4 +1,7 @@
-//! Journal entries at two nodes (`journal.copies = 2`). The rules are the core's ([`embermesh_core::replication`]).
+//! Journal entries at two nodes. The rules are the core's ([`embermesh_core::replication`]).
+//!
+//! With `journal.copies = 2`, no 202 is given without its second copy. Without that setting the copy is *optional*: a
+//! pair needs a witness, and where none forms or confirms in time, this node's disk is enough.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -26,7 +29,7 @@ use std::time::Duration;
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Votes};
 use embermesh_core::{ActionId, ActivationId, Input, NodeId};
-use embermesh_store::journal::{AcceptedCall, Entry, Started};
+use embermesh_store::journal::{AcceptedCall, Entry, PATIENCE, Started};
 use embermesh_store::{ActivationRecord, Journal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -195,11 +198,22 @@ impl Replication {
         timeout(settings.peer_timeout(), flushed).await.ok();
     }
 
+    /// Before a stop: stays until the primaries whose backup this node is have its vote. They ask when it refuses their next
+    /// batch or heartbeat. Without this, one whose witness stops too could not go on with its activations.
+    pub(crate) async fn release_primaries(&self, settings: &JournalSection) {
+        let released = self.until(|state| !state.copies.values().any(|copies| copies.is_in_use(settings)));
+        timeout(settings.peer_timeout().min(PATIENCE), released).await.ok();
+    }
+
     /// Before a leave: waits until the primaries have replaced this node, which they do when it refuses their next
     /// heartbeat. Meanwhile this node can still vote for the backup of a primary that has just died.
     pub(crate) async fn leave_pairs(&self, settings: &JournalSection) {
         let linger = settings.takeover_after + 2 * settings.heartbeat();
         self.until(|state| state.copies.is_empty() && state.stood_by.is_none_or(|at| at.elapsed() >= linger)).await;
+    }
+
+    fn is_copy_optional(&self) -> bool {
+        self.context.config().journal.copies.is_none()
     }
 
     async fn until(&self, holds: impl Fn(&State) -> bool) {

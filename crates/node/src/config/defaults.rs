@@ -138,7 +138,7 @@ impl Default for LimitsSection {
 
 impl Default for JournalSection {
     fn default() -> Self {
-        Self { copies: 1, takeover_after: Duration::from_secs(5), abandon_after: Duration::from_hours(1) }
+        Self { copies: None, takeover_after: Duration::from_secs(5), abandon_after: Duration::from_hours(1) }
     }
 }
 

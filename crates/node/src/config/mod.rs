@@ -427,8 +427,9 @@ pub struct StoreSection {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JournalSection {
-    /// Nodes that have an activation on disk before its 202: 1 or 2. Default 1.
-    pub copies: u32,
+    /// Nodes that have an activation on disk before its 202: 1 or 2. Default: 2 while two peers stand by, and otherwise 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copies: Option<u32>,
     /// A backup bids for the activations of a primary that has been silent for this long. Default `5s`.
     #[serde(with = "values::duration")]
     pub takeover_after: Duration,

@@ -120,6 +120,7 @@ impl Problems {
     }
 
     fn of_journal(&mut self, &JournalSection { copies, takeover_after, abandon_after }: &JournalSection) {
+        let copies = copies.unwrap_or(1);
         self.unless((1..=2).contains(&copies), || {
             format!("journal.copies is {copies}: give 1 (this node's disk) or 2 (a second node's as well)")
         });

@@ -28,7 +28,7 @@ use super::tick::Watch;
 use super::{Activation, HangUp, Invoker, LOST, Next, Rest};
 use crate::activations::replication::Progress;
 use crate::containers::outcome::Outcome;
-use crate::context::{Context, Leaving};
+use crate::context::{Context, Leaving, transaction};
 use crate::driver::{Assignment, StepOutput};
 use crate::peers::convert;
 use crate::tenants::shared_room::Taken;
@@ -406,17 +406,24 @@ impl Invoker {
         After::Ended(Box::new(Ended::indeterminate(activation, why)))
     }
 
-    /// Makes the activation durable on as many nodes as `journal.copies` says.
+    /// Makes the activation durable on as many nodes as `journal.copies` says, or by default as the mesh allows.
     pub(super) fn journal_accept(
         &self,
         accepted: Arc<AcceptedCall>,
         started: Option<Started>,
     ) -> BoxFuture<'static, Result<(), JournalError>> {
-        if self.context.config().journal.copies == 1 {
+        if self.has_one_copy(accepted.id, &accepted.transaction_id) {
             return Box::pin(self.journal.accept(accepted, started));
         }
         let replication = self.replication.clone();
         Box::pin(async move { replication.accept_replicated(accepted, started).await })
+    }
+
+    /// Whether the activation is kept at this node alone, whatever peers there are. By default that holds for a tick and its
+    /// follow-ups: the schedule's heir waits until a node that is cut off has ended the run, and a backup would not.
+    pub(super) fn has_one_copy(&self, id: ActivationId, transaction: &str) -> bool {
+        let is_of_tick = || transaction::tick_of(id, transaction).is_some();
+        self.context.config().journal.copies.map_or_else(is_of_tick, |copies| copies == 1)
     }
 
     async fn journal_dispatch(&self, id: ActivationId, started: Started) -> Result<(), JournalError> {

@@ -210,6 +210,9 @@ impl Invoker {
         };
         if activation.durability.is_promised() {
             self.end_pending(activation.id, record.clone()).await;
+        } else if self.has_one_copy(activation.id, &activation.call.transaction_id) {
+            // A copy of the record would outlive the follow-up that it names, and the next heir would begin no other.
+            timeout(PATIENCE, self.journal.end(activation.id, record.clone())).await.ok();
         } else {
             self.store_unjournaled(record.clone()).await;
         }

@@ -84,6 +84,10 @@ impl Parts {
         self.leases.large_results.await_last_fetches().await;
         self.events.await_heirs().await;
         self.replication.flush(&self.context.config().journal).await;
+        // After a restart, the next incarnation votes soon enough.
+        if !restarts {
+            self.replication.release_primaries(&self.context.config().journal).await;
+        }
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
             self.records.hand_last_records_over().await;
             self.membership.publish_gone();

@@ -477,7 +477,7 @@ impl Parts {
         self.spawn(|parts| async move { parts.actions.bundles().restore_copies().await });
         self.spawn(|parts| async move { parts.actions.bundles().remove_unused().await });
         self.spawn(|parts| async move { parts.containers.loader.remove_unused_images().await });
-        if self.context.config().journal.copies > 1 {
+        if self.context.config().journal.copies != Some(1) {
             self.spawn(|parts| async move { parts.records.restore_copies().await });
         }
     }

@@ -116,7 +116,9 @@ async fn prepare(operations: &Operations) -> Result<(), String> {
     let (code, records) = (operations.actions.code_files(), &operations.records);
     retry("code", || code.hand_over()).await?;
     retry("code", || operations.actions.bundles().hand_over()).await?;
-    retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await?;
+    // By default one peer's copy is enough. That peer makes the second, if the mesh stays large enough.
+    let copies = operations.context.config().journal.copies.unwrap_or(1);
+    retry("activation records", || records.hand_records_over(copies)).await?;
     // One may have been on its way here.
     operations.move_volumes_for_leave(&evacuation).await?;
     operations.volumes.keep_evacuation(evacuation);

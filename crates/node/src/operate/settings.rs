@@ -6,6 +6,7 @@ use embermesh_proto::v1;
 use embermesh_types::mesh_api::Disagreements;
 
 use super::Operations;
+use crate::peers::protocol::Feature;
 
 const SECTIONS: [&str; 4] = ["limits", "protocol", "gossip", "journal"];
 /// These follow from a host's size, or concern only its own node.
@@ -26,7 +27,10 @@ impl Operations {
             }
         }
         // These are left out while they are unset, and could then not differ from another node's.
-        for (setting, default) in [("limits.memory_max_mb", "the largest node's"), ("limits.timeout_max", "1h")] {
+        let copies = if self.membership.check_all_know(Feature::DefaultCopies).is_ok() { "the default" } else { "1" };
+        let defaults =
+            [("limits.memory_max_mb", "the largest node's"), ("limits.timeout_max", "1h"), ("journal.copies", copies)];
+        for (setting, default) in defaults {
             settings.entry(setting.to_owned()).or_insert_with(|| default.to_owned());
         }
         settings.retain(|setting, _| !OWN.contains(&setting.as_str()));

@@ -42,6 +42,8 @@ pub(crate) enum Feature {
     AddedVolume,
     /// It ignores the annotation, so a database would not find the files that are named after its host.
     HostName,
+    /// It stops without waiting for the primaries whose 202s it holds, which would then lack its vote.
+    DefaultCopies,
 }
 
 impl Release {
@@ -91,7 +93,7 @@ impl Feature {
 
     fn protocol(self) -> u32 {
         match self {
-            Self::AddedVolume | Self::HostName => 7,
+            Self::AddedVolume | Self::HostName | Self::DefaultCopies => 7,
         }
     }
 
@@ -101,6 +103,7 @@ impl Feature {
                 "a volume for a service that has none yet, also for an image's VOLUME unless it is --disposable,"
             }
             Self::HostName => "the annotation `host-name`",
+            Self::DefaultCopies => "a second copy of 202s by default",
         }
     }
 }

@@ -179,7 +179,7 @@ impl Setting {
             // A 202 that finds no slot waits for twice as long.
             limits: LimitsSection { timeout_max: Some(Duration::from_secs(300)), ..LimitsSection::default() },
             journal: JournalSection {
-                copies: 1 + u32::from(options.seed % 2 == 1),
+                copies: Some(1 + u32::from(options.seed % 2 == 1)),
                 takeover_after: Duration::from_secs(1),
                 abandon_after: Duration::from_secs(40),
             },
@@ -435,7 +435,9 @@ impl fmt::Display for Setting {
         if self.charges_use {
             write!(f, " and are charged by use")?;
         }
-        write!(f, ", journal.copies = {}", self.journal.copies)?;
+        if let Some(copies) = self.journal.copies {
+            write!(f, ", journal.copies = {copies}")?;
+        }
         write!(f, ", {}", if self.secured { "secured" } else { "open" })?;
         if let Some((from, to)) = self.frozen {
             write!(f, ", {} to {} stays cut", name_of(from), name_of(to))?;

@@ -470,6 +470,6 @@ fn settles_within(setting: &Setting) -> Duration {
     let idle = protocol.concurrent_grace.unwrap_or_default()
         + protocol.idle_timeout.unwrap_or_default()
         + (protocol.window + protocol.max_hold) * 2;
-    let votes = setting.journal.abandon_after * (setting.journal.copies - 1);
+    let votes = setting.journal.abandon_after * (setting.journal.copies.unwrap_or(2) - 1);
     votes + NEXT_TRY + waits + queue + leases + idle
 }

@@ -60,8 +60,25 @@ impl Evidence {
     }
 
     fn is_replicated(&self) -> bool {
-        self.run.stage == Stage::RunningMesh
-            || self.scenario.agent_config().is_ok_and(|config| config.journal.copies > 1)
+        self.run.stage == Stage::RunningMesh || self.copies().map_or(self.run.nodes.len() >= 3, |copies| copies > 1)
+    }
+
+    /// The scenario's `journal.copies`.
+    fn copies(&self) -> Option<u32> {
+        self.scenario.agent_config().ok()?.journal.copies
+    }
+
+    /// By default, a call that is accepted during a fault, or soon after it, may get no second copy.
+    fn may_have_one_copy(&self, request: &Request) -> bool {
+        let is_near = |fault: &InjectedFault| {
+            let takes_only_its_node = fault.kind == Kind::Wipe && fault.nodes == [request.node.clone()];
+            let is_ended_by_it = takes_only_its_node && request.from_ms <= fault.from_ms;
+            !is_ended_by_it && fault.from_ms <= request.to_ms && request.from_ms <= fault.to_ms + RESTORED_WITHIN_MS
+        };
+        let is_lost = |fault: &InjectedFault| {
+            fault.kind == Kind::Wipe && request.from_ms <= fault.to_ms && fault.nodes.contains(&request.node)
+        };
+        self.faults.iter().any(is_lost) && self.faults.iter().any(is_near) && self.copies().is_none()
     }
 
     /// Whether a data folder was lost that may have had the call.
@@ -81,7 +98,8 @@ impl Evidence {
                 .count()
                 > 1
         };
-        self.was_wiped(request) && (!self.is_replicated() || wipes.any(is_one_too_many))
+        self.was_wiped(request)
+            && (!self.is_replicated() || wipes.any(is_one_too_many) || self.may_have_one_copy(request))
     }
 
     /// Whether every data folder that had some 202 may have been lost.

@@ -54,6 +54,8 @@ pub(crate) enum Scenario {
     Tps,
     /// Calls that are on disk before their 202, at 64 connections
     Durable,
+    /// 202s with one copy and with two, on three agents, at 1 and 64 connections
+    Copies,
     /// 1 and 16 functions at a peer, at 64 connections
     Lease,
     /// Single calls: local, on a held lease, on a new lease, cold

@@ -28,7 +28,11 @@ pub(super) async fn mesh_for(args: &BenchArgs) -> anyhow::Result<LocalMesh> {
         Scenario::Tenants => return LocalMesh::new(tenants::setup()).await,
         _ => {}
     }
-    let nodes = if matches!(scenario, Scenario::Lease | Scenario::Reuse) { 2 } else { 1 };
+    let nodes = match scenario {
+        Scenario::Lease | Scenario::Reuse => 2,
+        Scenario::Copies => 3,
+        _ => 1,
+    };
     // A built-in function uses far less memory than is booked for it.
     let mut mesh =
         LocalMesh::new(Setup { name: "bench", nodes, memory: "1024GiB".to_owned(), ..Setup::default() }).await?;
@@ -37,6 +41,9 @@ pub(super) async fn mesh_for(args: &BenchArgs) -> anyhow::Result<LocalMesh> {
     if scenario == Scenario::Lease {
         // Too little for a function, so that every call at this node goes through a lease.
         mesh.nodes[1].memory = "128MiB".to_owned();
+    }
+    if scenario == Scenario::Copies {
+        mesh.nodes[0].env.push(("EMBERMESH_JOURNAL_COPIES", "1".into()));
     }
     Ok(mesh)
 }
@@ -51,6 +58,7 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
         Scenario::Async => (175, &[1], &[100]),
         Scenario::Tps => (20, &[1, 10, 100, 1_000], &[500]),
         Scenario::Durable => (0, &[1], &[64]),
+        Scenario::Copies => (0, &[1], &[1, 64]),
         Scenario::Lease => (0, &[1, 16], &[64]),
         Scenario::First => {
             return interpreters::first_calls(&mesh.nodes[0], or(&args.functions, &[50])[0], duration)
@@ -70,20 +78,34 @@ pub(super) async fn run(mesh: &mut LocalMesh, args: &BenchArgs) -> anyhow::Resul
         Scenario::Tenants => return Box::pin(tenants::run(mesh, args)).await,
     };
 
-    let (mut functions, mut rows) = (Functions { owner: &mesh.nodes[0], wait_ms, containers: Vec::new() }, Vec::new());
+    let mut functions = Functions { owner: &mesh.nodes[0], prefix: "f", wait_ms, containers: Vec::new() };
+    let mut copied = (args.scenario == Scenario::Copies).then(|| Functions {
+        owner: &mesh.nodes[1],
+        prefix: "g",
+        wait_ms,
+        containers: Vec::new(),
+    });
+    let mut rows = Vec::new();
     for count in or(&args.functions, counts) {
         functions.start(count).await?;
+        if let Some(copied) = &mut copied {
+            copied.start(count).await?;
+        }
         for connections in or(&args.connections, connections) {
             let load = Load { connections, duration, rate: args.rate };
             let local = ("local", functions.at(&mesh.nodes[0], count, BLOCKING));
-            let pair = match args.scenario {
-                Scenario::Lease => [local, ("leased", functions.at(&mesh.nodes[1], count, BLOCKING))],
-                Scenario::Durable => [local, ("durable", functions.at(&mesh.nodes[0], count, ""))],
+            let pair = match (args.scenario, &copied) {
+                (_, Some(copied)) => [
+                    ("one copy", functions.at(functions.owner, count, "")),
+                    ("two copies", copied.at(copied.owner, count, "")),
+                ],
+                (Scenario::Lease, _) => [local, ("leased", functions.at(&mesh.nodes[1], count, BLOCKING))],
+                (Scenario::Durable, _) => [local, ("durable", functions.at(&mesh.nodes[0], count, ""))],
                 _ => [("direct", functions.directly(count)), local],
             };
             let mut limit = arithmetic_limit(load, wait_ms);
             // A short turn would cut off calls that wait, and let the work that 202s leave behind run in the other's time.
-            let alternates = limit.is_none() && args.scenario != Scenario::Durable;
+            let alternates = limit.is_none() && !matches!(args.scenario, Scenario::Durable | Scenario::Copies);
             let turns = if alternates { (duration.div_duration_f64(TURN) as u32).max(1) } else { 1 };
             let measured = load.compare(pair.each_ref().map(|(_, targets)| &targets[..]), turns).await;
             for ((name, _), measured) in pair.into_iter().zip(measured) {
@@ -135,9 +157,10 @@ async fn reuse(mesh: &LocalMesh) -> anyhow::Result<Vec<Row>> {
     ])
 }
 
-/// Built-in functions `f0`, `f1` and so on, each with one container.
+/// Built-in functions such as `f0` and `f1`, each with one container.
 struct Functions<'a> {
     owner: &'a LocalNode,
+    prefix: &'static str,
     wait_ms: u32,
     containers: Vec<String>,
 }
@@ -145,7 +168,7 @@ struct Functions<'a> {
 impl Functions<'_> {
     async fn start(&mut self, count: u32) -> anyhow::Result<()> {
         for n in self.containers.len()..count as usize {
-            let (name, main) = (format!("f{n}"), if self.wait_ms == 0 { "echo" } else { "sleep" });
+            let (name, main) = (format!("{}{n}", self.prefix), if self.wait_ms == 0 { "echo" } else { "sleep" });
             self.owner.create_with(&name, main, &json!({"concurrency": 500, "memory": 256})).await?;
             self.containers.push(self.owner.invoke(&name, &json!({})).await?.proof.container);
         }
@@ -158,7 +181,7 @@ impl Functions<'_> {
 
     fn at(&self, node: &LocalNode, count: u32, query: &str) -> Vec<Target> {
         let client = client(Address::Tcp(node.api));
-        let paths = (0..count).map(|n| format!("/api/v1/namespaces/_/actions/f{n}{query}"));
+        let paths = (0..count).map(|n| format!("/api/v1/namespaces/_/actions/{}{n}{query}", self.prefix));
         paths.map(|path| Target { client: client.clone(), path, body: self.parameters().to_string().into() }).collect()
     }
 

@@ -1,4 +1,4 @@
-//! Copies of activation records. With `journal.copies = 2` a node restores the second copy of a record whose other holder
+//! Copies of activation records. Unless `journal.copies` is 1, a node restores the second copy of a record whose other holder
 //! has gone. A node that leaves hands all its records over. The rules are the core's ([`embermesh_core::copies`]).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,7 +75,8 @@ impl Records {
             let now = Instant::now();
             seen.extend(self.membership.peers().folders(|peer| peer.live).into_values().map(|folder| (folder, now)));
             seen.retain(|_, at| now - *at < settings.takeover_after);
-            if now < not_before || seen.is_empty() {
+            let least_peers = if settings.copies.is_some() { 1 } else { 2 };
+            if now < not_before || seen.len() < least_peers {
                 continue;
             }
             let present: BTreeSet<_> = seen.keys().copied().chain([self.context.identity().folder()]).collect();
@@ -83,7 +84,7 @@ impl Records {
                 next = 0;
             }
             before.clone_from(&present);
-            let mut pass = Pass::new(Among::CopiedRecords, settings.copies, present, next);
+            let mut pass = Pass::new(Among::CopiedRecords, 2, present, next);
             if self.copy_records(&mut pass).await.is_ok() && pass.unplaced == 0 {
                 (next, pause) = (pass.next, FIRST_PAUSE);
             } else {

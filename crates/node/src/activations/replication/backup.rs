@@ -15,6 +15,7 @@ use tonic::Status;
 use super::rows::WriteRows as _;
 use super::{Link, Pair, Progress, Replication, State, wire};
 use crate::activations::check_takes_copies;
+use crate::config::JournalSection;
 use crate::peers::convert::{activation_id, bad, missing};
 
 /// Maximum entries that a node holds for all primaries together.
@@ -44,6 +45,11 @@ impl Copies {
 
     pub(super) fn ids(&self) -> impl Iterator<Item = ActivationId> {
         self.entries.keys().copied()
+    }
+
+    /// Whether the primary may still have the pair open, and send more.
+    pub(super) fn is_in_use(&self, settings: &JournalSection) -> bool {
+        self.heard.elapsed() < 2 * settings.heartbeat()
     }
 
     fn insert(&mut self, accepted: Arc<AcceptedCall>, progress: Progress) {
@@ -150,13 +156,14 @@ impl Replication {
         })
     }
 
-    /// Takes over if the primary falls silent. Runs as long as this node holds entries of the pair.
+    /// Takes over if the primary falls silent. Runs as long as this node holds entries of the pair, or may get more.
     async fn watch_primary(self: Arc<Self>, pair: Pair) {
         let settings = &self.context.config().journal;
         let entries = loop {
             sleep(settings.heartbeat() / 2).await;
             let State { copies: all, votes, .. } = &mut *self.state.lock();
-            let Some(copies) = all.get_mut(&pair.id).filter(|copies| copies.len() > 0) else {
+            let is_open = |copies: &Copies| copies.is_in_use(settings) && votes.get(pair.id).is_none();
+            let Some(copies) = all.get_mut(&pair.id).filter(|copies| copies.len() > 0 || is_open(copies)) else {
                 all.remove(&pair.id);
                 return;
             };

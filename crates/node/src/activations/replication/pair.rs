@@ -14,11 +14,12 @@ use futures::future::{ready, try_join_all};
 use futures::stream::{self, StreamExt as _};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::{Member, Pair, Replication, wire};
 use crate::activations::check_journal;
+use crate::peers::protocol::Feature;
 use crate::peers::{Client, reply_within, transfer_time};
 
 const BATCH_CHANGES: usize = 1_024;
@@ -28,6 +29,10 @@ const BATCH_BYTES: usize = 1 << 20;
 const CANDIDATES: usize = 4;
 /// A pair takes new entries for this long, so that pairs follow the mesh's members and stay ahead of forgotten votes.
 const PAIR_AGE: Duration = Duration::from_secs(60);
+/// How long 202s wait for peers to stand by for an optional copy.
+const OPTIONAL_SEARCH: Duration = Duration::from_secs(1);
+/// After such a search has failed, 202s go without one for so many times as long as it took.
+const SEARCH_REST_FACTOR: u32 = 5;
 
 type Change = (v1::JournalChange, oneshot::Sender<()>);
 
@@ -45,8 +50,12 @@ pub(super) struct Link {
 pub(super) struct Pairing {
     /// When the last search ended, and what it found.
     last: Option<(Instant, Option<Arc<Link>>)>,
+    /// How long the last search took.
+    took: Duration,
     /// The last pair had no witness, and the log has said so.
     lacked_witness: bool,
+    /// The last search for an optional copy found a pair.
+    had_optional_pair: bool,
 }
 
 impl Link {
@@ -77,12 +86,20 @@ impl Replication {
     pub(super) async fn open_pair(self: &Arc<Self>) -> Option<Arc<Link>> {
         let settings = &self.context.config().journal;
         let mut pairing = self.pairing.lock().await;
+        let rest = if self.is_copy_optional() { SEARCH_REST_FACTOR * pairing.took } else { Duration::ZERO };
         match &pairing.last {
             Some((at, Some(link))) if link.is_open() && at.elapsed() < PAIR_AGE => return Some(link.clone()),
-            Some((at, None)) if at.elapsed() < settings.heartbeat() / 4 => return None,
+            Some((at, None)) if at.elapsed() < rest.max(settings.heartbeat() / 4) => return None,
             _ => {}
         }
-        let link = self.form_pair(self.membership.peers().staying().into_keys().collect()).await.map(|pair| {
+        let began = Instant::now();
+        let peers = self.membership.peers().staying().into_keys().collect();
+        let pair = match self.is_copy_optional() {
+            true => self.form_optional_pair(peers, &mut pairing).await,
+            false => self.form_pair(peers).await,
+        };
+        pairing.took = began.elapsed();
+        let link = pair.map(|pair| {
             if pair.witness.is_none() && !pairing.lacked_witness {
                 tracing::warn!(
                     backup = %pair.backup.node,
@@ -97,6 +114,20 @@ impl Replication {
         });
         pairing.last = Some((Instant::now(), link.clone()));
         link
+    }
+
+    /// Only a pair with a witness, since without one the loss of the backup would hold this node's activations up.
+    async fn form_optional_pair(&self, peers: Vec<NodeId>, pairing: &mut Pairing) -> Option<Pair> {
+        let mut pair = None;
+        if peers.len() >= 2 && self.membership.check_all_know(Feature::DefaultCopies).is_ok() {
+            pair = timeout(OPTIONAL_SEARCH, self.form_pair(peers)).await.ok().flatten();
+        }
+        let pair = pair.filter(|pair| pair.witness.is_some());
+        if pairing.had_optional_pair && pair.is_none() {
+            tracing::warn!("new 202s are on this node's disk only, until two peers stand by again");
+        }
+        pairing.had_optional_pair = pair.is_some();
+        pair
     }
 
     /// A new pair with members from `peers`, unless none stands by.

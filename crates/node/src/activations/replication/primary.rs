@@ -37,6 +37,8 @@ pub(crate) struct ReplicatedEntry {
 struct Status {
     /// The version that may take effect.
     confirmed: u64,
+    /// This node's disk has the entry.
+    is_stored: bool,
     /// A backup has had the entry.
     was_copied: bool,
     is_disputed: bool,
@@ -105,7 +107,7 @@ impl ReplicatedEntry {
 }
 
 impl Replication {
-    /// Succeeds once the activation is on the disks of this node and of a backup.
+    /// Succeeds once the activation is on the disks of this node and of a backup, or only on this node's if the copy is optional.
     pub(crate) async fn accept_replicated(
         self: &Arc<Self>,
         accepted: Arc<AcceptedCall>,
@@ -113,6 +115,7 @@ impl Replication {
     ) -> Result<(), JournalError> {
         let link = match self.open_pair().await {
             Some(link) => link,
+            None if self.is_copy_optional() => return self.journal.accept(accepted, started).await,
             None => {
                 // A node that has just started may know no peer yet.
                 self.membership.wait_for_mesh().await;
@@ -124,10 +127,17 @@ impl Replication {
         let transfer = transfer_time(accepted.params.len());
         self.journal.admit(accepted.id)?;
         let entry = self.replicate(accepted, Progress::Pending(started), link, replica).ok_or(JournalError::Closed)?;
-        // Long enough to replace a silent backup.
-        let patience = PATIENCE + 2 * self.context.config().journal.peer_timeout() + transfer;
-        let answered = timeout(patience, entry.status_once(|status| status.confirmed > 0 || status.is_released)).await;
-        if answered.is_ok_and(|status| status.was_copied) {
+        // Both are long enough to replace a silent backup. The longer one also outlasts a slow search for the next.
+        let patience = match self.is_copy_optional() {
+            true => PATIENCE,
+            false => PATIENCE + 2 * self.context.config().journal.peer_timeout(),
+        };
+        let answered = entry.status_once(|status| status.confirmed > 0 || status.is_released);
+        timeout(patience + transfer, answered).await.ok();
+        let status = *entry.status.borrow();
+        // The first version may take effect unconfirmed. A backup that wins has either that version, or no claim to the entry.
+        let is_enough_here = self.is_copy_optional() && status.is_stored && !status.is_released;
+        if status.was_copied || is_enough_here {
             return Ok(());
         }
         entry.set(Progress::Withdrawn);
@@ -189,6 +199,11 @@ impl Replicator {
                 Next::Store => {
                     self.store(&progress, self.replica.stored == 0, Writes::default()).await?;
                     self.replica.stored = version;
+                    // Nobody waits for this, so nobody is woken.
+                    self.entry.status.send_if_modified(|status| {
+                        status.is_stored = true;
+                        false
+                    });
                     continue;
                 }
                 Next::Copy => {

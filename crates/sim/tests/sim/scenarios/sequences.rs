@@ -7,7 +7,7 @@ use super::*;
 
 #[test]
 fn a_sequence_that_was_taken_over_starts_no_further_component_at_its_first_node() {
-    with_journal(30, [256; 3], JournalSection { copies: 2, ..JournalSection::default() }, |mut mesh| {
+    with_journal(30, [256; 3], JournalSection { copies: Some(2), ..JournalSection::default() }, |mut mesh| {
         create_sequence(&mut mesh);
         let pending = begin_with(&mesh, N1, "twice", 10_000, Wait::No);
         let Ok(Invoked::Accepted { activation_id }) = mesh.end("the 202 comes", PROMPT, pending).unwrap() else {

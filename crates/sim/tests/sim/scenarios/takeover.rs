@@ -95,6 +95,68 @@ fn a_primary_without_any_voter_runs_nothing_more_and_ends_its_activations_as_ind
     });
 }
 
+#[test]
+fn by_default_accepted_activations_outlive_their_node_in_a_mesh_of_three() {
+    with_copies::<3>(40, None, |mut mesh, ids| {
+        mesh.crash(N1, Loses::Everything);
+        assert!(each_ends_once(&mut mesh, &ids) >= CALLS - 1);
+    });
+}
+
+#[test]
+fn by_default_one_of_two_nodes_goes_on_without_the_other() {
+    with_copies::<2>(41, None, |mut mesh, ids| {
+        mesh.crash(N2, Loses::Everything);
+        accept(&mut mesh, N1).unwrap();
+        assert!(each_ends_once(&mut mesh, &ids) >= CALLS - 1);
+    });
+}
+
+#[test]
+fn by_default_a_node_goes_on_when_its_peers_crash_one_after_the_other() {
+    for [first, second] in [[N2, N3], [N3, N2]] {
+        with_copies::<3>(42, None, move |mut mesh, mut ids| {
+            mesh.crash(first, Loses::Everything);
+            ids.push(accept(&mut mesh, N1).unwrap());
+            mesh.pass(Duration::from_secs(5)).unwrap();
+            mesh.crash(second, Loses::Everything);
+            ids.push(accept(&mut mesh, N1).unwrap());
+            assert!(each_ends_once(&mut mesh, &ids) >= CALLS, "only a run at each lost node may be indeterminate");
+        });
+    }
+}
+
+#[test]
+fn by_default_a_node_that_is_cut_off_accepts_calls_and_none_runs_twice() {
+    with_copies::<3>(43, None, |mut mesh, mut ids| {
+        mesh.isolate(N1, true);
+        let began = mesh.elapsed();
+        ids.extend((0..5).map(|_| accept(&mut mesh, N1).unwrap()));
+        assert!(mesh.elapsed() - began < Duration::from_secs(7), "only the first call waits for the lost pair");
+        mesh.until("the backup takes over", GOSSIP, |mesh| owed(mesh, N2) + owed(mesh, N3) > 0).unwrap();
+        mesh.isolate(N1, false);
+        assert!(each_ends_once(&mut mesh, &ids) >= ids.len() - 1);
+    });
+}
+
+#[test]
+fn by_default_a_peer_that_hangs_delays_few_202s() {
+    for hanging in [N2, N3] {
+        with_copies::<3>(44, None, move |mut mesh, _| {
+            for other in NODES.into_iter().filter(|other| *other != hanging) {
+                mesh.hold(hanging, other, true);
+            }
+            let began = mesh.elapsed();
+            for _ in 0..20 {
+                accept(&mut mesh, N1).unwrap();
+                mesh.pass(Duration::from_millis(300)).unwrap();
+            }
+            let waited = mesh.elapsed() - began - Duration::from_secs(6);
+            assert!(waited < Duration::from_secs(7), "{waited:?}");
+        });
+    }
+}
+
 fn check_model(pairs: usize, restarts: u8, losses: u8) {
     for has_witness in [true, false] {
         let report = Bounds { pairs, restarts, losses, has_witness }.check();
@@ -103,9 +165,17 @@ fn check_model(pairs: usize, restarts: u8, losses: u8) {
     }
 }
 
-/// Each node has room for one container, and the first one has accepted `CALLS` activations.
 fn with_two_copies<const N: usize>(seed: u64, scenario: impl FnOnce(World, Vec<String>) + Send + 'static) {
-    let journal = JournalSection { copies: 2, abandon_after: Duration::from_secs(30), ..JournalSection::default() };
+    with_copies::<N>(seed, Some(2), scenario);
+}
+
+/// Each node has room for one container, and the first one has accepted `CALLS` activations.
+fn with_copies<const N: usize>(
+    seed: u64,
+    copies: Option<u32>,
+    scenario: impl FnOnce(World, Vec<String>) + Send + 'static,
+) {
+    let journal = JournalSection { copies, abandon_after: Duration::from_secs(30), ..JournalSection::default() };
     with_journal(seed, [256; N], journal, |mut mesh| {
         create(&mut mesh, N1, "slow", 1, false);
         let ids = (0..CALLS).map(|_| accept(&mut mesh, N1).unwrap()).collect();

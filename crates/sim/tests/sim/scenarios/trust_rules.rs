@@ -110,7 +110,7 @@ pub(crate) fn secured(nodes: usize, story: impl FnOnce(&mut World) -> Verdict + 
     let setting = Setting {
         limits: Default::default(),
         protocol: ProtocolSection::default(),
-        journal: JournalSection { copies: 2, ..JournalSection::default() },
+        journal: JournalSection { copies: Some(2), ..JournalSection::default() },
         gossip: Duration::from_millis(250),
         nodes: (0..nodes).map(node).collect(),
         actions: Vec::new(),
