@@ -23,8 +23,8 @@ const MOST_FILES: usize = 16_384;
 const EVENTS_AT_ONCE: usize = 64;
 /// Marks a connection to the server's port. The node makes those, and may close them during a pause.
 const INBOUND: u64 = 1;
-/// Marks a connection that has had bytes within [`PAUSE_TAKES_MS`]. If they are unread, they may have come after the freeze.
-const RECENT: u64 = 2;
+/// An event's further bits number its socket.
+const NUMBER_SHIFT: u32 = 1;
 /// More than it takes from a freeze until the sockets are followed, and less than a woken service runs.
 const PAUSE_TAKES_MS: u32 = 500;
 
@@ -37,11 +37,7 @@ nix::getsockopt_impl!(TcpInfo, libc::IPPROTO_TCP, libc::TCP_INFO, [u32; 14], Get
 /// See [`Services::await_bytes`](crate::Services::await_bytes). `processes` may block.
 pub(crate) async fn await_bytes(server_port: Option<u16>, processes: impl FnOnce() -> Vec<i32> + Send + 'static) {
     let arrival = async {
-        let epoll = spawn_blocking(move || follow(&processes(), server_port)).await??;
-        // What a program has long left unread would wake it after each pause.
-        if take_events(&epoll, |event| event.data() == RECENT)? {
-            return Ok(());
-        }
+        let Some(epoll) = spawn_blocking(move || follow(&processes(), server_port)).await?? else { return Ok(()) };
         let readiness = register(Followed(epoll))?;
         loop {
             let mut ready = readiness.readable().await?;
@@ -57,8 +53,8 @@ pub(crate) async fn await_bytes(server_port: Option<u16>, processes: impl FnOnce
     }
 }
 
-/// Passes over the processes that have ended, or that the agent may not trace.
-fn follow(pids: &[i32], server_port: Option<u16>) -> io::Result<Epoll> {
+/// `None` if something has arrived already. Passes over the processes that have ended, or that the agent may not trace.
+fn follow(pids: &[i32], server_port: Option<u16>) -> io::Result<Option<Epoll>> {
     let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     let files = pids.iter().flat_map(|pid| {
         let entries = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().map_while(Result::ok);
@@ -73,12 +69,18 @@ fn follow(pids: &[i32], server_port: Option<u16>) -> io::Result<Epoll> {
             && let Some(socket) = entry.file_name().to_str().and_then(|number| copy_of(pid, number.parse().ok()?))
         {
             followed.insert(name);
-            if let Some(event) = interest_in(&socket, server_port) {
-                epoll.add(&socket, event)?;
+            let Some(interest) = interest_in(&socket, server_port) else { continue };
+            let token = ((followed.len() as u64) << NUMBER_SHIFT) | interest.data();
+            epoll.add(&socket, EpollEvent::new(interest.events(), token))?;
+            // What a program has long left unread would wake it after each pause. The age is read after the event is taken,
+            // so bytes either count here or cause another event.
+            let is_recent = || token & INBOUND == 0 && socket.peer_addr().is_ok() && has_recent_bytes(&socket);
+            if take_events(&epoll, |event| if event.data() == token { is_recent() } else { is_news(event) })? {
+                return Ok(None);
             }
         }
     }
-    Ok(epoll)
+    Ok(Some(epoll))
 }
 
 fn copy_of(pid: i32, file: RawFd) -> Option<Socket> {
@@ -96,28 +98,28 @@ fn interest_in(socket: &Socket, server_port: Option<u16>) -> Option<EpollEvent> 
         Protocol::TCP | Protocol::MPTCP if Some(port) == server_port => Some(EpollEvent::new(arrivals, INBOUND)),
         // Its `connect` may still wait for the peer's answer.
         Protocol::TCP | Protocol::MPTCP if !is_connected => Some(EpollEvent::new(arrivals | EpollFlags::EPOLLOUT, 0)),
-        Protocol::TCP if has_recent_bytes(socket) => Some(EpollEvent::new(arrivals, RECENT)),
         Protocol::TCP | Protocol::MPTCP | Protocol::UDP if is_connected => Some(EpollEvent::new(arrivals, 0)),
         _ => None,
     }
 }
 
+/// If such bytes are unread, they may have come after the freeze.
 fn has_recent_bytes(socket: &Socket) -> bool {
     getsockopt(socket, TcpInfo).is_ok_and(|[.., silent_ms]| silent_ms < PAUSE_TAKES_MS)
 }
 
 fn is_news(event: &EpollEvent) -> bool {
     let ends = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
-    event.data() != INBOUND || !event.events().intersects(ends)
+    event.data() & INBOUND == 0 || !event.events().intersects(ends)
 }
 
 /// Takes all events, and returns whether one of them is worth a wake.
-fn take_events(epoll: &Epoll, is_news: fn(&EpollEvent) -> bool) -> io::Result<bool> {
+fn take_events(epoll: &Epoll, is_news: impl Fn(&EpollEvent) -> bool) -> io::Result<bool> {
     let mut events = [EpollEvent::empty(); EVENTS_AT_ONCE];
     let mut has_news = false;
     for _ in 0..=MOST_FILES / EVENTS_AT_ONCE {
         let count = epoll.wait(&mut events, PollTimeout::ZERO)?;
-        has_news |= events[..count].iter().any(is_news);
+        has_news |= events[..count].iter().any(&is_news);
         if count < EVENTS_AT_ONCE {
             break;
         }
