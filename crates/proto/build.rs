@@ -8,6 +8,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "embermesh/v1/mesh.proto",
         "embermesh/v1/replication.proto",
         "embermesh/v1/quota.proto",
+        "embermesh/v1/tenure.proto",
         "embermesh/v1/trust.proto",
         "embermesh/v1/operator.proto",
         "embermesh/v1/volume.proto",

@@ -237,6 +237,11 @@ impl Config {
         self.permit_ttl_us + self.permit_ttl_us.saturating_mul(3 * self.clock_rate_ppm) / 1_000_000
     }
 
+    /// The time that keepers get to freeze the containers of single services.
+    pub fn freeze_within_us(&self) -> Micros {
+        self.permit_ttl_us / 8
+    }
+
     /// How long a new home waits for a member, which may have renewed its permits before it heard of that home.
     pub fn wait_out_us(&self) -> Micros {
         self.permit_kept_us() + self.news_within_us()

@@ -517,6 +517,8 @@ pub enum Input {
     ServiceRecalled {
         spec: Arc<ActionSpec>,
     },
+    /// Without it, the node needs no tenure.
+    TenureChanged(crate::tenure::Status),
     /// The service was in the registry when this node started. It counts for the spread, wherever it runs.
     ServiceStored {
         spec: Arc<ActionSpec>,

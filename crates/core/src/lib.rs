@@ -77,7 +77,8 @@
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`revisions`] | which of two changes of an entity wins |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
-//! | [`volume`] | which node may start a service on its volume, and when that is copied |
+//! | [`tenure`] | which nodes may run the services that must never run twice |
+//! | [`volume`] | which node may start a service on its volume, when that is copied, and when it fails over |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
 //! | [`schedule`], [`retry`] | which ticks fire, and at which node; when a failed run is repeated |
 //!
@@ -114,6 +115,7 @@ pub mod revisions;
 pub mod schedule;
 pub mod service;
 pub mod share;
+pub mod tenure;
 pub mod time;
 pub mod trust;
 pub mod usage;

@@ -128,6 +128,20 @@ pub enum Mutation {
     MakesMissingFolder,
     /// A container that has outlived its agent serves on the permit of that one.
     AdoptedOnOldPermit,
+    /// A voter votes for a takeover while its promise to the primary still runs.
+    VotesDuringPromise,
+    /// A primary that regains its tenure overlooks the takeovers that its voters tell of.
+    TakeoverUnheard,
+    /// A voter that has restarted forgets that a member relies on its farewell.
+    FarewellForgotten,
+    /// A service's answer leaves the node although its copy is sealed.
+    AnswersUnderSeal,
+    /// A copy is sealed although the service has answered since it began.
+    SealsChangedFiles,
+    /// A holder takes a seal that was meant for its last epoch.
+    OldSealOutlastsRestart,
+    /// A holder takes a volume on a seal that its primary has voided.
+    VoidSealCounts,
 }
 
 impl Mutation {
@@ -171,6 +185,17 @@ impl Mutation {
     /// Those in [`crate::volume`], which its model sees.
     pub const VOLUME: [Mutation; 3] =
         [Mutation::GiverStillStarts, Mutation::TakesEmptyFolder, Mutation::GivesStaleCopy];
+
+    /// Those in [`crate::tenure`] and in the seals of volumes, which the model of a failover sees.
+    pub const FAILOVER: [Mutation; 7] = [
+        Mutation::VotesDuringPromise,
+        Mutation::TakeoverUnheard,
+        Mutation::FarewellForgotten,
+        Mutation::AnswersUnderSeal,
+        Mutation::SealsChangedFiles,
+        Mutation::OldSealOutlastsRestart,
+        Mutation::VoidSealCounts,
+    ];
 
     /// Those in the mount of a volume, which the simulator sees.
     pub const MOUNT: [Mutation; 1] = [Mutation::MakesMissingFolder];
@@ -238,6 +263,7 @@ mod switch {
             &Mutation::REPLICATION,
             &Mutation::SCHEDULE,
             &Mutation::VOLUME,
+            &Mutation::FAILOVER,
             &Mutation::MOUNT,
             &Mutation::QUOTA,
             &Mutation::FITNESS,

@@ -93,6 +93,7 @@ pub use placement::forecast::FORECAST_US;
 pub use pool::page_outs::{PageOut, Pager};
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
+pub use services::singles::Clearance;
 pub use services::workers::Shortfall;
 pub use views::{
     Activations, Copies, Hosts, IntentView, Inventory, LeaseView, Memory, Placement, Spread, UnfinishedView,
@@ -162,6 +163,7 @@ struct Env {
     effects: Effects,
     /// The use of memory has changed since claims were last served.
     memory_moved: bool,
+    wants_tenure: bool,
 }
 
 impl PartialEq for Env {
@@ -242,6 +244,7 @@ impl Node {
                 random: Random::new(seed),
                 effects: Effects::default(),
                 memory_moved: false,
+                wants_tenure: false,
             },
         }
     }

@@ -263,6 +263,8 @@ pub enum Output {
         /// By container. The driver ends them as if their time were up.
         runs: Vec<(u64, RunId)>,
     },
+    /// This node has to do with a single service, so its [tenure](crate::tenure) has to be renewed from now on.
+    TenureWanted,
     /// Answers `UsageRequested`.
     Usage(Box<Usage>),
     /// For event subscribers.

@@ -35,11 +35,12 @@ use crate::aside::Aside;
 use crate::config::Config;
 use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
 use crate::policy::{Configured, Entitled, Entitlement, TenantView};
+use crate::tenure::Status;
 use crate::time::{Micros, Time};
 use account::Account;
 use table::Table;
 
-pub use account::{Holding, Offers};
+pub use account::{Doubt, Holding, Offers};
 pub use gate::{CallsInUse, Throttle};
 pub use limits::{Limit, Limits, Resource};
 pub use members::Members;
@@ -75,6 +76,7 @@ struct Shared {
     now: Time,
     epoch: Epoch,
     members: Members,
+    tenure: Status,
     /// The last number of a report or a table.
     number: u64,
     decisions: VecDeque<Decision>,
@@ -99,6 +101,8 @@ pub enum Decision {
     GiveWay { namespace: Namespace, order: GiveWay },
     /// No counted container of the namespace may accept further runs.
     Lapsed { namespace: Namespace },
+    /// Another node has the single service whose container is frozen here.
+    Yield { action: ActionId },
 }
 
 impl Quotas {
@@ -107,6 +111,7 @@ impl Quotas {
             now: Time::default(),
             epoch,
             members: Members::new(id),
+            tenure: Status::Needless,
             number: 0,
             decisions: VecDeque::new(),
             cfg: Aside(cfg),
@@ -121,7 +126,56 @@ impl Quotas {
 
     /// Sets the time. Once [`Quotas::next_deadline`] is reached, [`Quotas::fire_due`] has to follow before anything else.
     pub fn set_now(&mut self, now: Time) {
+        let was_stopped = now.since(self.shared.now) > self.shared.cfg().permit_ttl_us / 4;
         self.shared.now = now;
+        // The other nodes may have had another home meanwhile. A node with a tenure is stepped far more often.
+        if was_stopped && self.shared.tenure != Status::Needless {
+            self.tenants.values_mut().for_each(|tenant| tenant.table = None);
+        }
+    }
+
+    pub fn tenure(&self) -> &Status {
+        &self.shared.tenure
+    }
+
+    pub(crate) fn set_tenure(&mut self, status: Status) {
+        let before = std::mem::replace(&mut self.shared.tenure, status);
+        let doubt = match (&before, &self.shared.tenure) {
+            (_, Status::Needless) => Some(false),
+            (Status::Needless, Status::Held { .. }) => None,
+            (Status::Held { term, .. }, Status::Held { term: same, .. }) if term == same => None,
+            _ => Some(true),
+        };
+        for (namespace, tenant) in &mut self.tenants {
+            doubt.inspect(|is_in_doubt| tenant.account.set_doubt(*is_in_doubt));
+            tenant.serve_table(&mut self.shared);
+            self.dirty.insert(namespace.clone());
+        }
+    }
+
+    /// Whether a single service gets no new permit here. Without a volume, it might still run at a silent member.
+    pub(crate) fn lacks_tenure(&self, spec: &ActionSpec) -> bool {
+        let bearable = if spec.constraints.volume_label.is_some() { Doubt::WithoutVolume } else { Doubt::None };
+        spec.constraints.is_single() && self.shared.least_doubt() > bearable
+    }
+
+    /// The silent members at which a single service might still run.
+    pub fn unaccounted(&self) -> impl Iterator<Item = &NodeId> {
+        self.shared.unaccounted()
+    }
+
+    /// Keeps the action's want from the home, until it is set again.
+    pub(crate) fn defer(&mut self, action: &ActionId) {
+        self.change(action.namespace(), |tenant, _| tenant.account.defer(action));
+    }
+
+    pub(crate) fn doubt(&self, namespace: &str) -> Doubt {
+        self.account(namespace).map_or(Doubt::None, Account::doubt)
+    }
+
+    /// When the namespace's permits lapse here.
+    pub(crate) fn valid_until(&self, namespace: &str) -> Option<Time> {
+        self.account(namespace)?.valid_until()
     }
 
     pub fn next_deadline(&self) -> Option<Time> {
@@ -356,6 +410,24 @@ impl Shared {
 
     fn is_joining(&self) -> bool {
         !self.cfg().alone && self.members.uptime_us(self.now) < self.cfg().news_within_us()
+    }
+
+    fn is_absent(&self, member: &NodeId) -> bool {
+        !self.members.is_live(member) && matches!(&self.tenure, Status::Held { absent, .. } if absent.contains(member))
+    }
+
+    fn unaccounted(&self) -> impl Iterator<Item = &NodeId> {
+        let silent = self.members.silent().map(|(member, _)| member);
+        silent.filter(|member| self.tenure != Status::Needless && !self.is_absent(member))
+    }
+
+    /// What no home could dispel just now.
+    fn least_doubt(&self) -> Doubt {
+        match self.unaccounted().next() {
+            _ if self.tenure == Status::Lapsed => Doubt::All,
+            Some(_) => Doubt::WithoutVolume,
+            None => Doubt::None,
+        }
     }
 
     fn entitlement(&self, resource: &Resource, view: &TenantView<'_>) -> Option<Entitled> {

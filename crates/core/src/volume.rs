@@ -1,16 +1,17 @@
 //! Which node may start a service on its volume. Decision 0037 gives the reasons.
 //!
 //! Each folder of a volume has a *title* on its disk. Only the *primary* starts the service, and only it gives the volume away.
-//! No timeout ends a title, since none would stop a process that writes.
+//! No timeout ends a title. Once a majority has ended the primary's [tenure](crate::tenure), a [sealed](seal) copy inherits it.
 //!
 //! ```text
-//! Primary ─► give ─► Given ─► the heir has answered ─► Copy ─► take, recover ─► Primary
+//! Primary ─► give ─► Given ─► the heir has answered ─► Copy ─► take, inherit, recover ─► Primary
 //!    └─► another folder has been recovered, or is newer ─► Superseded
 //! ```
 //!
 //! Each change returns the next title. The driver makes that durable before it tells anyone.
 
 pub mod pace;
+pub mod seal;
 pub mod snapshots;
 
 use std::fmt;
@@ -189,6 +190,24 @@ impl Title {
     pub fn delivered(&self, term: &Term) -> Self {
         let role = if self.role == Role::Given && self.term <= *term { Role::Copy } else { self.role };
         Self { role, ..self.clone() }
+    }
+
+    /// Whether this is a whole copy from the primary of that term.
+    pub fn check_stands_by(&self, term: &Term) -> Result<&Replica, Objection> {
+        self.check_receives(term)?;
+        self.copy.as_ref().filter(|_| self.role == Role::Copy && self.term == *term).ok_or(Objection::LacksCopy)
+    }
+
+    /// A majority has voted for this holder's takeover from the primary of that term.
+    pub fn inherited(&self, own: &NodeId, term: &Term) -> Result<Self, Objection> {
+        self.check_stands_by(term)?;
+        Ok(Self::new(Term { generation: term.generation.saturating_add(1), node: own.clone() }, Role::Primary, None))
+    }
+
+    /// The title of a former primary whose files are all in its heir's copy. `None` unless that term has inherited from it.
+    pub fn outlived(&self, later: &Term) -> Option<Self> {
+        let has_failed_over = self.term.generation < later.generation && self.term.era() == later.era();
+        has_failed_over.then(|| Self::awaiting_copy(later.clone()))
     }
 
     /// An operator gives up the writes that this folder lacks. `generation` is the highest that is known.

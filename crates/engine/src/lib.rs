@@ -110,6 +110,10 @@ impl ContainerSpec {
         self.service.as_ref()?.one_off.as_ref()
     }
 
+    pub(crate) fn lease(&self) -> Option<&Arc<service::KeeperLease>> {
+        self.service.as_ref()?.lease.as_ref()
+    }
+
     /// The most open files of each process. A service gets the agent's own limit, up to the usual one of Docker.
     fn max_files(&self, of_function: u64) -> u64 {
         const DOCKERS_LIMIT: u64 = 524_288;

@@ -4,12 +4,14 @@
 //! - `greeting`: asks a database whether it takes clients yet.
 //! - `arrivals`: notices bytes for a paused one, and `timeouts` makes the pause count for its timers.
 //! - `hurry`: tells when a start is plainly broken, and `error_page` what its server says.
+//! - `keeper_lease`: how long a single service may run.
 //! - `pool`: the connections to it; `socket` keeps an early answer.
 
 pub(crate) mod arrivals;
 mod error_page;
 mod greeting;
 mod hurry;
+pub(crate) mod keeper_lease;
 mod pool;
 pub(crate) mod server;
 mod socket;
@@ -30,6 +32,7 @@ use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
 pub use self::hurry::{Hurry, Progress};
+pub use self::keeper_lease::KeeperLease;
 use crate::network::visitor;
 use crate::process::volume_link;
 
@@ -68,6 +71,8 @@ pub struct ServiceSpec {
     pub one_off: Option<Command>,
     /// The time between SIGTERM and SIGKILL.
     pub stop_timeout: Duration,
+    /// Only a service that must never run twice has one. The engine gives it to the container's keeper.
+    pub lease: Option<Arc<KeeperLease>>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,
 }

@@ -10,6 +10,7 @@
 //! | `Allowances`, `Pager` | memory below a container's limit, and sleep in swap |
 //! | `FileMeter`, `DatabaseSearch` | the size of a container's files, and the databases among them |
 //! | `ReadinessChecks`, `HostChecks`, `ProcessorMeter` | the checks and measurements that the core needs |
+//! | `KeeperLeases` | how long the containers of single services may run |
 //! | `Crashes`, `StartErrors` | what has failed lately |
 //! | `Adopter` | the containers that an earlier agent has left |
 
@@ -24,6 +25,7 @@ pub(crate) mod growth;
 mod guards;
 mod hooks;
 mod images;
+pub(crate) mod keeper_leases;
 mod loader;
 pub(crate) mod local_data;
 pub(crate) mod logbook;
@@ -59,7 +61,7 @@ use embermesh_core::input::{RunEnd, RunFailure};
 use embermesh_core::output::Removal;
 use embermesh_core::{ActionId, ContainerId, Input, RunId};
 use embermesh_engine::network::siblings::Siblings;
-use embermesh_engine::service::{STOP_TIMEOUT, ServiceSpec};
+use embermesh_engine::service::{KeeperLease, STOP_TIMEOUT, ServiceSpec};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
@@ -73,6 +75,7 @@ use self::checks::HostChecks;
 use self::crashes::Crashes;
 use self::files::FileMeter;
 use self::growth::Allowances;
+use self::keeper_leases::KeeperLeases;
 use self::loader::CodeLoader;
 use self::local_data::DatabaseSearch;
 use self::processors::ProcessorMeter;
@@ -82,7 +85,7 @@ use self::start_errors::StartErrors;
 use self::table::ContainerTable;
 use self::trials::Trials;
 use self::unguarded::Unguarded;
-use self::volume_hooks::VolumeHooks;
+use self::volume_hooks::{VolumeGate, VolumeHooks};
 use crate::actions::Actions;
 use crate::actions::parameters::{bytes_of, with_defaults};
 use crate::actions::registry::entity::{Action, Program};
@@ -92,6 +95,7 @@ use crate::containers::runtime_request::run_body;
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::security::api_keys::{ActionKey, Authenticator};
+use crate::tenure::Tenures;
 
 /// How long the end of a pause waits for the search for databases.
 const LAST_SEARCH: Duration = Duration::from_secs(1);
@@ -137,6 +141,10 @@ pub(crate) struct LocalContainer {
     files: Mutex<Option<files::Measured>>,
     search: local_data::SearchState,
     named_hosts: named_hosts::NamedHosts,
+    /// Only a service that must never run twice has one.
+    lease: Option<Arc<KeeperLease>>,
+    gate: OnceLock<Arc<dyn VolumeGate>>,
+    is_being_removed: AtomicBool,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -166,6 +174,19 @@ impl LocalContainer {
 
     pub(crate) fn is_one_off(&self) -> bool {
         self.is_one_off.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_being_removed(&self) -> bool {
+        self.is_being_removed.load(Ordering::SeqCst)
+    }
+
+    /// `None` without a volume.
+    pub(crate) fn gate(&self) -> Option<&Arc<dyn VolumeGate>> {
+        self.gate.get()
+    }
+
+    pub(crate) fn set_gate(&self, gate: Arc<dyn VolumeGate>) {
+        self.gate.get_or_init(|| gate);
     }
 
     fn interrupt(&self, how: Interruption) {
@@ -224,6 +245,7 @@ pub(crate) struct Containers {
     pub(crate) trials: Arc<Trials>,
     pub(crate) volumes: Box<dyn VolumeHooks>,
     pub(crate) loader: CodeLoader,
+    pub(crate) keeper_leases: KeeperLeases,
     pub(crate) allowances: Arc<Allowances>,
     pub(crate) pager: Arc<Pager>,
     pub(crate) search: Arc<DatabaseSearch>,
@@ -258,11 +280,13 @@ impl Containers {
         authenticator: Option<Arc<Authenticator>>,
         api: Weak<dyn CallbackApi>,
         siblings: Weak<dyn Siblings>,
+        tenures: Arc<Tenures>,
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
         let search = Arc::new(DatabaseSearch::new(engine.clone(), table.clone(), membership.clone(), context.clone()));
         Self {
+            keeper_leases: KeeperLeases::new(table.clone(), tenures, membership.clone(), context.clone()),
             waker: wakes::Waker { table: table.clone(), membership, context: context.clone() },
             loader: CodeLoader {
                 engine: engine.clone(),
@@ -362,7 +386,11 @@ impl Containers {
         };
         log.set_namespace(&entry.namespace);
         let grants = busy::Grants::default();
+        let lease = self.actions.catalog().spec(entry).constraints.is_single().then(Arc::default);
         let local = LocalContainer {
+            lease: lease.clone(),
+            gate: OnceLock::new(),
+            is_being_removed: AtomicBool::default(),
             grants: grants.clone(),
             traffic: traffic::Traffic::of(container),
             files: Mutex::default(),
@@ -421,6 +449,7 @@ impl Containers {
                 host_name: entry.host_name(),
                 hurry: None,
                 one_off: None,
+                lease,
                 stop_timeout: stop_timeout_of(entry),
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
@@ -474,7 +503,12 @@ impl Containers {
         }
         let containers = self.clone();
         tokio::spawn(async move {
-            let ok = containers.engine_call(container, EngineCall::Resume).await.is_some();
+            let may_run = tokio::select! {
+                biased;
+                may_run = containers.keeper_leases.await_valid(container) => may_run,
+                () = containers.context.lifecycle().shutdown_begun() => false,
+            };
+            let ok = may_run && containers.engine_call(container, EngineCall::Resume).await.is_some();
             if let Some(local) = containers.get(container) {
                 *local.resumed_at.lock() = Some(Instant::now());
                 local.traffic.set_paused(false);
@@ -491,6 +525,7 @@ impl Containers {
         {
             local.interrupt(Interruption::Removed);
         }
+        self.get(container).inspect(|local| local.is_being_removed.store(true, Ordering::SeqCst));
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
@@ -552,7 +587,12 @@ impl Containers {
                 local.traffic.await_answers(self.context.config().protocol.stream_grace / LAST_ANSWERS_DIVISOR).await;
             }
             local.traffic.close_all().await;
-            if let Some(services) = self.engine.services() {
+            if local.lacks_lease() {
+                self.table.log_line(
+                    &local,
+                    "the container is killed while it is frozen, since another node may run the service",
+                );
+            } else if let Some(services) = self.engine.services() {
                 services.stop(&local.id, removal.may_thaw).await;
             }
             // `service_logs` has these lines, so the agent's log is spared them.

@@ -12,6 +12,7 @@
 //! | [`peers`] | the members of the mesh, and connections to them |
 //! | [`security`] | trust between nodes, and the API keys of users |
 //! | [`tenants`] | the namespaces that have limits |
+//! | `tenure` | this node's right to run single services, and its votes on that of its peers |
 //! | `code` | the code of actions: its files, downloads and copies |
 //! | [`actions`] | actions and the other entities, known to every node |
 //! | `certificates` | those of services, from files or by ACME |
@@ -47,6 +48,7 @@ pub mod security;
 mod services;
 pub mod telemetry;
 pub mod tenants;
+mod tenure;
 pub mod verifier;
 mod volumes;
 

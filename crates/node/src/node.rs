@@ -62,6 +62,7 @@ use crate::security::Security;
 use crate::security::api_keys::{Caller, KeyKind};
 use crate::security::trust::{Keyring, Trust};
 use crate::services::Services;
+use crate::tenure::Tenures;
 use crate::volumes::{VolumeKey, Volumes};
 
 pub use start::{Dependencies, StartError};
@@ -72,6 +73,7 @@ pub struct Node(Arc<Parts>);
 
 struct Parts {
     ingress: Arc<Ingress>,
+    tenures: Arc<Tenures>,
     certificates: Arc<Certificates>,
     operations: Arc<Operations>,
     events: Arc<Events>,

@@ -11,6 +11,7 @@
 mod connection;
 mod error;
 mod exec;
+mod gate;
 mod holder;
 mod local;
 mod owner;

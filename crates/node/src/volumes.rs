@@ -8,6 +8,7 @@
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |
+//! | `seals`, `failover` | whether a peer's copy is complete, and its takeover when this node is lost |
 //! | `moving`, `evacuation`, `offers` | giving one volume away, all of them, and one that the core offers |
 //! | `leaving` | handing this node's copies on |
 //! | `saving`, `pulling`, `filling` | the files' way out as a tar or as pieces, and their way in |
@@ -19,6 +20,7 @@
 mod capture;
 mod duties;
 pub(crate) mod evacuation;
+mod failover;
 mod filling;
 mod leaving;
 pub(crate) mod link;
@@ -30,6 +32,7 @@ mod pulling;
 mod receiving;
 mod restart;
 mod saving;
+pub(crate) mod seals;
 pub(crate) mod seeding;
 mod sending;
 mod session;
@@ -38,6 +41,7 @@ mod snapshots;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -64,6 +68,7 @@ use crate::containers::Containers;
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::tenants::shared_room::SharedRoom;
+use crate::tenure::Tenures;
 
 const MOST_OF_A_NAMESPACE: usize = 1_000;
 /// Bounds the waits that grow with a volume's size.
@@ -79,6 +84,9 @@ pub(crate) struct Volumes {
     /// Held while an offered volume moves.
     offering: Arc<AsyncMutex<()>>,
     transfers: SharedRoom,
+    /// Whether the primaries that this node had at its start have been compared with their copies.
+    are_checked: AtomicBool,
+    pub(crate) tenures: Arc<Tenures>,
     creating: Arc<Mutex<()>>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -123,6 +131,8 @@ struct Tended {
     pulls: Vec<Pull>,
     pace: Pace,
     copied: Option<Copied>,
+    /// Only at the holder of a copy.
+    heir: Option<failover::Heir>,
     /// When a copy's node asks whether it is still needed.
     asks_at: Time,
     /// The earliest time for a daily snapshot, and the rest in which the last one was made.
@@ -139,6 +149,7 @@ impl Volumes {
     pub(crate) fn new(
         mounter: Arc<Mounter>,
         seeder: Arc<Seeder>,
+        tenures: Arc<Tenures>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         membership: Arc<Membership>,
@@ -153,6 +164,8 @@ impl Volumes {
             offering: Arc::default(),
             transfers: SharedRoom::new(session::AT_ONCE, session::OF_NAMESPACE),
             creating: Arc::default(),
+            are_checked: AtomicBool::default(),
+            tenures,
             actions,
             containers,
             membership,
@@ -380,7 +393,10 @@ impl Volumes {
         let own = self.context.id().to_string();
         let last = volume.title.copy.as_ref().map(|copy| {
             let confirmed_ms = self.tended(&volume.id, |it| it.copied.as_ref()?.confirmed_ms(copy));
-            CopyView { node: copy.node.to_string(), as_of_ms: confirmed_ms.max(Some(copy.as_of_ms)) }
+            let as_of_ms = confirmed_ms.max(self.complete_ms(volume)).max(Some(copy.as_of_ms));
+            let is_complete =
+                self.is_primary(volume) && self.mounter.seals.get(&volume.id).is_some_and(|it| it.is_complete());
+            CopyView { node: copy.node.to_string(), as_of_ms, is_complete }
         });
         let problem = match has_files {
             true => self.tended(&volume.id, |it| it.failures.first().map(|failure| failure.problem.clone())),
@@ -391,7 +407,7 @@ impl Volumes {
         let (state, copy) = match volume.title.role {
             Role::Primary | Role::Given | Role::Copy if !has_files => (State::Away, None),
             _ if self.is_primary(volume) => (State::Present, last),
-            Role::Primary => (State::Away, Some(CopyView { node: own, as_of_ms: None })),
+            Role::Primary => (State::Away, Some(CopyView { node: own, as_of_ms: None, is_complete: false })),
             Role::Given | Role::Copy => (State::Away, last.map(|copy| CopyView { node: own, ..copy })),
             Role::Superseded => {
                 place.node = own;

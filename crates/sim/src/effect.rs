@@ -149,6 +149,8 @@ impl Effect {
             Output::GrantBusy { .. } => return None,
             // Only the simulator has a kernel that pages, and volumes that a node moves by itself.
             Output::Protect { .. } | Output::OfferVolume { .. } | Output::ServiceRests { .. } => return None,
+            // Tenures have a model of their own.
+            Output::TenureWanted => return None,
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.

@@ -8,6 +8,7 @@
 //! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
 //! | [`schedule_model`] | the same for a schedule, with any clocks |
 //! | [`volume_model`] | the same for the copies, moves and recovery of a volume |
+//! | [`failover_model`] | tenures, seals and takeovers under seeded faults |
 //! | [`quota`] | permits within limits: a model of faults, and minutes of calls |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
@@ -19,6 +20,7 @@
 mod azure;
 mod effect;
 mod event_queue;
+pub mod failover_model;
 mod host;
 pub mod mesh;
 pub mod model;

@@ -13,7 +13,7 @@ use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
 use embermesh_sim::scale::settling::Outcome;
 use embermesh_sim::takeover_model::Bounds;
-use embermesh_sim::{quota, rules, schedule_model, volume_model};
+use embermesh_sim::{failover_model, quota, rules, schedule_model, volume_model};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -77,6 +77,12 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         }
         Mutation::GiverStillStarts => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
         Mutation::TakesEmptyFolder | Mutation::GivesStaleCopy => &["V2_no_acknowledged_write_lost"],
+        Mutation::VotesDuringPromise | Mutation::TakeoverUnheard => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
+        Mutation::FarewellForgotten => &["V1_one_writer", "V3_absent_node_has_lost_its_tenure"],
+        Mutation::AnswersUnderSeal
+        | Mutation::SealsChangedFiles
+        | Mutation::OldSealOutlastsRestart
+        | Mutation::VoidSealCounts => &["V2_no_acknowledged_write_lost"],
         Mutation::MissInSilence => &["T2_no_silent_miss"],
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
@@ -148,6 +154,15 @@ fn each_planted_bug_is_caught_by_name() {
         set(None);
         match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
             Some((invariant, _)) => println!("| {mutation:?} | {invariant} | {} states, volume |", report.states),
+            None => missed.push(mutation),
+        }
+    }
+    for mutation in Mutation::FAILOVER {
+        set(Some(mutation));
+        let report = failover_model::check(0..10_000);
+        set(None);
+        match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
+            Some((invariant, seed)) => println!("| {mutation:?} | {invariant} | seed {seed}, failover |"),
             None => missed.push(mutation),
         }
     }

@@ -5,6 +5,7 @@
 //! ROOT/ID/title.json    whether this node is its primary, or has a copy
 //! ROOT/ID/data          a command's folder, or that of an image's first path; then data2, data3, …
 //! ROOT/ID/index         the hashes of the files, valid for one epoch
+//! ROOT/ID/copied        the digest of the files that a peer has last confirmed
 //! ROOT/ID/journal       committed changes that the folders may still lack
 //! ROOT/ID/spool-*       pieces on their way
 //! ROOT/ID/snapshots     a file TIME.json for each, and their pieces in `packs`
@@ -29,6 +30,7 @@ mod tar_writer;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod watcher;
 
 use std::fs::{self, File};
 use std::io;
@@ -53,9 +55,11 @@ pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, Spare, is_disk_full, 
 pub use self::spool::Spool;
 pub use self::tar_writer::TarWriter;
 pub use self::undo::UndoOutcome;
+pub use self::watcher::Watcher;
 
 const MARKER: &str = "volume.json";
 const TITLE: &str = "title.json";
+const COPIED: &str = "copied";
 const SECTOR_BYTES: usize = 512;
 /// An empty file takes an inode, so it counts as one block.
 const LEAST_FILE_BYTES: u64 = 4096;
@@ -152,6 +156,17 @@ impl StoredVolume {
     pub fn sync_title(&self) -> io::Result<()> {
         File::open(self.path.join(TITLE))?.sync_all()?;
         sync_folder_of(&self.path.join(TITLE))
+    }
+
+    /// If this fails or is lost, a later [`Self::has_only_copied_files`] only says no.
+    pub fn note_copied(&self, digest: &[u8]) {
+        fs::write(self.path.join(COPIED), digest).ok();
+    }
+
+    /// Whether a peer has confirmed a copy of exactly these files. It hashes them all, and no program may have them.
+    pub fn has_only_copied_files(&self) -> bool {
+        let Ok(copied) = fs::read(self.path.join(COPIED)) else { return false };
+        self.scan(&Scan::default(), Writers::Gone).is_ok_and(|scan| scan.listing.digest() == copied)
     }
 
     pub fn sync_files(&self) -> io::Result<()> {

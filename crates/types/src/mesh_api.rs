@@ -240,6 +240,9 @@ pub struct Status {
     /// The certificates for services and the API that expire soon, can't be read, or could not be ordered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub certificate_problems: Vec<Problem>,
+    /// Why services that must never run twice are frozen here, or don't start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub majority_problems: Vec<Problem>,
     /// Why the last `leave` was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_failed: Option<String>,

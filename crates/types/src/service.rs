@@ -214,6 +214,7 @@ impl Service {
             ),
             ("volume-node", self.volume.as_ref().and_then(|volume| Some(volume.place.as_ref()?.node.clone()))),
             ("volume-size", self.volume.as_ref().map(|volume| format!("{}MiB", volume.size_mb))),
+            ("accept-loss", self.volume.as_ref().and_then(|volume| Some(format!("{}ms", volume.accepted_loss_ms?)))),
             ("tcp", Some(self.tcp.to_string())),
             ("worker", Some(self.worker.to_string())),
             ("always-on", Some(self.always_on.to_string())),

@@ -26,6 +26,9 @@ pub struct Volume {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
     pub size_mb: u64,
+    /// It also fails over to a copy that may lack the writes of so long a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted_loss_ms: Option<u64>,
     /// The first deployment sets it, and later revisions inherit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
@@ -90,6 +93,9 @@ pub struct CopyView {
     /// The Unix time up to which it has all writes. Left out for a folder that was restored by hand.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of_ms: Option<u64>,
+    /// The service has acknowledged no write since. Only the volume's own node can tell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_complete: bool,
 }
 
 /// The body of `POST …/volumes/{id}/move`.
@@ -180,7 +186,7 @@ impl Place {
 
 impl Default for Volume {
     fn default() -> Self {
-        Self { paths: Vec::new(), size_mb: USUAL_SIZE_MB, place: None }
+        Self { paths: Vec::new(), size_mb: USUAL_SIZE_MB, accepted_loss_ms: None, place: None }
     }
 }
 

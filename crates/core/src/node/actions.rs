@@ -51,6 +51,7 @@ impl Node {
 
     /// The state for an action, made or brought to the newer revision.
     pub(super) fn learn_spec(&mut self, spec: Arc<ActionSpec>) {
+        self.want_tenure_for(&spec);
         match self.actions.get(&spec.action) {
             None => {
                 self.actions.add(spec.clone());

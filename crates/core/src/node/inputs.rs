@@ -46,7 +46,10 @@ impl Node {
             Input::HandOverRequested { deadline_us, with_services } => {
                 self.drain_to(deadline_us, Way::HandOver { with_services }, false)
             }
-            Input::ActionChanged { spec } => self.handle_changed(spec),
+            Input::ActionChanged { spec } => {
+                self.want_tenure_for(&spec);
+                self.handle_changed(spec);
+            }
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
             Input::StepExpected { after, next } => {
                 self.handle_expected(next, step_in_us(&after, self.costs()), VetoReason::Sequence)
@@ -67,7 +70,17 @@ impl Node {
             Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
             Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),
             Input::CallEnded { namespace, call, mb_ms } => self.quotas.on_call_end(&namespace, call, mb_ms),
-            Input::QuotaReceived(message) => self.quotas.on_message(*message),
+            Input::QuotaReceived(message) => {
+                // A home has to know which holders of such permits are absent.
+                if message.counts_single_instance() {
+                    self.want_tenure();
+                }
+                self.quotas.on_message(*message);
+            }
+            Input::TenureChanged(status) => {
+                self.quotas.set_tenure(status);
+                self.actions.with_queue(|_| true).iter().for_each(|action| self.touch(action));
+            }
             Input::UsageRequested => {
                 self.pool.read_meters(&mut self.env.usage, self.now);
                 self.env.effects.emit(Output::Usage(Box::new(std::mem::take(&mut self.env.usage))));
@@ -199,7 +212,10 @@ impl Node {
             Input::ConnectionClosed { container } => self.handle_connection_closed(container),
             Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
             Input::WakeRequested { container, wake } => self.handle_wake(container, wake),
-            Input::ServiceStored { spec } => self.env.apps.on_stored(&spec, self.now),
+            Input::ServiceStored { spec } => {
+                self.want_tenure_for(&spec);
+                self.env.apps.on_stored(&spec, self.now);
+            }
             Input::ServicePlaced { action, node } => self.env.apps.on_placed(action, node, self.now),
             Input::VolumeOfferEnded { action } => self.env.apps.end_volume_offer(&action),
             Input::ServiceRecalled { spec } => {

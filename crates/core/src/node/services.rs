@@ -11,6 +11,7 @@
 //! | `overflow` | who gets the closed ones |
 //! | `healing` | containers of services that fail or hang |
 //! | `outages` | services that no node can serve just now |
+//! | `singles` | services that must never run twice |
 //! | `local_data` | containers with a database file outside a volume |
 
 pub(super) mod healing;
@@ -19,6 +20,7 @@ pub(super) mod outages;
 pub(super) mod overflow;
 mod pacing;
 pub(super) mod revivals;
+pub(super) mod singles;
 pub(super) mod streams;
 mod visitors;
 mod wakes;

@@ -12,6 +12,7 @@ use super::{
 use crate::ids::{ActionId, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::policy::TenantView;
+use crate::tenure::Status;
 use crate::time::{Micros, Time};
 
 /// What the containers and claims of one action take, as far as a limit counts them.
@@ -19,8 +20,19 @@ use crate::time::{Micros, Time};
 pub struct Holding {
     /// The action's limit.
     pub instances: Option<u64>,
+    /// It is a service that must never run twice.
+    pub is_single: bool,
     pub containers: Amount,
     pub memory: Amount,
+}
+
+/// The single services that another node may have started, and whose containers are frozen here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Doubt {
+    None,
+    /// The home has counted them again, but a silent member may still have its tenure.
+    WithoutVolume,
+    All,
 }
 
 /// How long the next container to be removed or paused has been idle. 0 for a busy one.
@@ -49,6 +61,7 @@ pub(super) struct Account {
     has_news: bool,
     /// The next report answers a poll.
     poll: Option<TableId>,
+    doubt: Doubt,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -57,6 +70,8 @@ struct Wanted {
     since: Time,
     /// The latest report has this very want.
     is_reported: bool,
+    /// The next report leaves it out.
+    is_deferred: bool,
     obstacle: Option<(Limit, u64)>,
 }
 
@@ -69,6 +84,8 @@ struct Sent {
     patience_us: Micros,
     answered_at: Option<Time>,
     has_given_way: bool,
+    /// What stays of a doubt if its grant confirms all permits.
+    least_doubt: Doubt,
 }
 
 impl Holding {
@@ -95,6 +112,7 @@ impl Account {
             unanswered_since,
             has_news,
             poll,
+            doubt: Doubt::None,
         }
     }
 
@@ -154,7 +172,10 @@ impl Account {
             Resource::Containers => sum(|holding| holding.containers),
             Resource::Memory => sum(|holding| holding.memory),
             Resource::Instances(name) => {
-                self.holding(&ActionId::new(&self.namespace, name)).unwrap_or_default().containers
+                let holding = self.holding(&ActionId::new(&self.namespace, name)).unwrap_or_default();
+                // The home must not take the container that runs for the surplus one.
+                let kept = if self.doubt > Doubt::None && holding.is_single { 0 } else { holding.containers.kept };
+                Amount { kept, ..holding.containers }
             }
             Resource::Rate | Resource::Calls => Amount::default(),
         }
@@ -166,8 +187,28 @@ impl Account {
         // An action that has just given way goes behind the one that it gave way to.
         let before = before.filter(|before| before.need.starves || !need.starves);
         let (since, obstacle) = before.map_or((now, None), |before| (before.since, before.obstacle));
-        self.wants.insert(action.clone(), Wanted { need, since, is_reported: false, obstacle });
+        self.wants.insert(action.clone(), Wanted { need, since, is_reported: false, is_deferred: false, obstacle });
         self.has_news = true;
+    }
+
+    pub(super) fn defer(&mut self, action: &ActionId) {
+        self.wants.entry(action.clone()).and_modify(|wanted| wanted.is_deferred = true);
+    }
+
+    pub(super) fn valid_until(&self) -> Option<Time> {
+        self.valid_until
+    }
+
+    pub(super) fn doubt(&self) -> Doubt {
+        self.doubt
+    }
+
+    /// A doubt begins only if the node has a single service here.
+    pub(super) fn set_doubt(&mut self, is_in_doubt: bool) {
+        let begins = is_in_doubt && self.holdings.values().any(|holding| holding.is_single);
+        self.doubt = if begins { Doubt::All } else { Doubt::None };
+        self.has_news |= begins;
+        self.sent.iter_mut().for_each(|sent| sent.least_doubt = Doubt::All);
     }
 
     pub(super) fn wanted_since(&self, action: &ActionId) -> Option<Time> {
@@ -190,6 +231,7 @@ impl Account {
         if self.valid_until.take_if(|until| *until <= shared.now).is_some() {
             self.gate.lapse();
             self.sent = None;
+            self.set_doubt(shared.tenure != Status::Needless);
             if !self.holdings.is_empty() && !on(Mutation::PermitsNeverLapse) {
                 shared.decisions.push_back(Decision::Lapsed { namespace: self.namespace.clone() });
             }
@@ -208,7 +250,7 @@ impl Account {
 
     /// One report is on its way at a time, because a newer one makes the grant for it useless.
     pub(super) fn report_at(&self, shared: &Shared) -> Option<Time> {
-        let waits = !self.wants.is_empty() || self.gate.waits_since().is_some();
+        let waits = !self.wants.is_empty() || self.doubt > shared.least_doubt() || self.gate.waits_since().is_some();
         let is_in_use = self.has_news || waits || !self.holdings.is_empty() || self.gate.is_in_use();
         let Some(Sent { at, patience_us, answered_at, .. }) = self.sent else { return is_in_use.then_some(shared.now) };
         let renewal = at + shared.cfg().permit_ttl_us / 4;
@@ -234,10 +276,11 @@ impl Account {
         let unanswered = self.sent.filter(|sent| sent.answered_at.is_none());
         let patience_us =
             unanswered.map_or(cfg.gossip_interval_us, |sent| 2 * sent.patience_us).min(cfg.permit_ttl_us / 4);
-        self.sent = Some(Sent { number, at: now, patience_us, answered_at: None, has_given_way: false });
+        let least_doubt = shared.least_doubt();
+        self.sent = Some(Sent { number, at: now, patience_us, answered_at: None, has_given_way: false, least_doubt });
         self.has_news = false;
         self.unanswered_since.get_or_insert(now);
-        let wants = self.wants.iter_mut().map(|(action, wanted)| {
+        let wants = self.wants.iter_mut().filter(|(_, wanted)| !wanted.is_deferred).map(|(action, wanted)| {
             wanted.is_reported = true;
             // It goes before the wants that have come up during the restart.
             let earlier_us = if wanted.need.was_held { cfg.wait_out_us() } else { 0 };
@@ -281,6 +324,7 @@ impl Account {
             return;
         }
         sent.answered_at.get_or_insert(shared.now);
+        let least_doubt = sent.least_doubt;
         (self.valid_until, self.unanswered_since) = (Some(until), None);
         self.gate.share_with(None);
         if let Some(order) = grant.give_way.clone().filter(|_| !sent.has_given_way) {
@@ -297,7 +341,24 @@ impl Account {
         // Calls that have come since the report ask at once, unless the home is short of permits.
         let is_short = grant.allowances.iter().any(|(resource, a)| resource.is_of_calls() && a.total >= a.most);
         self.has_news |= !is_short && self.gate.waits_since().is_some_and(|since| since > sent_at);
+        if least_doubt < self.doubt && grant.is_complete {
+            self.confirm(grant, least_doubt, shared);
+        }
         self.take_permits(grant, shared);
+    }
+
+    /// The doubt lasts until the containers have gone that other nodes have replaced.
+    fn confirm(&mut self, grant: &Grant, least_doubt: Doubt, shared: &mut Shared) {
+        let is_replaced = |action: &ActionId| {
+            grant.allowances.get(&Resource::Instances(action.name().into())).is_some_and(|it| it.total > it.most)
+        };
+        let replaced = self.holdings.iter().filter(|(action, holding)| holding.is_single && is_replaced(action));
+        let decisions = Vec::from_iter(replaced.map(|(action, _)| Decision::Yield { action: action.clone() }));
+        if decisions.is_empty() {
+            self.doubt = least_doubt;
+            self.has_news = true;
+        }
+        shared.decisions.extend(decisions);
     }
 
     fn take_permits(&mut self, grant: &Grant, shared: &mut Shared) {

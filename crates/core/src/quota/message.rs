@@ -97,6 +97,8 @@ pub struct Grant {
     /// The actions whose wants are met.
     pub granted: Vec<Arc<str>>,
     pub give_way: Option<GiveWay>,
+    /// The home has heard from every member or has waited it out, so the totals leave no container out.
+    pub is_complete: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -116,6 +118,15 @@ pub struct Allowance {
 pub struct GiveWay {
     pub resource: Resource,
     pub least_idle_us: Micros,
+}
+
+impl Message {
+    /// Whether it reports an action that may have only one container.
+    pub(crate) fn counts_single_instance(&self) -> bool {
+        let is_single =
+            |(resource, line): (&Resource, &Line)| matches!(resource, Resource::Instances(_)) && line.most == 1;
+        matches!(&self.body, Body::Report(report) if report.lines.iter().any(is_single))
+    }
 }
 
 impl Amount {

@@ -120,8 +120,10 @@ impl Table {
     /// Lends what is free, asks for what is not, and answers the nodes.
     pub(super) fn serve(&mut self, limits: &Limits, shared: &mut Shared) {
         let (now, cfg) = (shared.now, shared.cfg.0.clone());
-        self.holders.retain(|_, holder| now < holder.until);
-        self.unheard.retain(|_, since| now.since(*since) < cfg.wait_out_us());
+        self.holders.retain(|node, holder| {
+            now < if shared.is_absent(node) { holder.at + cfg.permit_kept_us() } else { holder.until }
+        });
+        self.unheard.retain(|node, since| now.since(*since) < cfg.wait_out_us() && !shared.is_absent(node));
         self.polled.retain(|_, at| now.since(*at) < cfg.quota_turn_us());
         self.deadline = self.holders.values().map(|holder| holder.until).min().unwrap_or(self.unused_at(shared));
 
@@ -146,7 +148,7 @@ impl Table {
         } else {
             self.deadline = self.deadline.min(now + cfg.decide_interval_us);
         }
-        self.answer(&books, shared);
+        self.answer(&books, knows_containers, shared);
     }
 
     fn books(&self, limits: &Limits, shared: &Shared) -> Books {
@@ -274,7 +276,7 @@ impl Table {
     }
 
     /// Sends the grants. Where a limit is passed, the nodes keep what they have in the order of their names, silent ones last.
-    fn answer(&mut self, books: &Books, shared: &mut Shared) {
+    fn answer(&mut self, books: &Books, is_complete: bool, shared: &mut Shared) {
         let mut holders: Vec<_> = self.holders.iter_mut().collect();
         holders.sort_by_key(|(node, _)| !shared.members.is_live(node));
         let mut taken = BTreeMap::<Resource, u64>::new();
@@ -302,7 +304,7 @@ impl Table {
                 shared.send(
                     node,
                     &self.namespace,
-                    Body::Grant(Grant { report, ttl_us, allowances, granted, give_way }),
+                    Body::Grant(Grant { report, ttl_us, allowances, granted, give_way, is_complete }),
                 );
             }
         }

@@ -1,13 +1,16 @@
 //! When a volume is copied, when its program is frozen for that, and when other work on it is repeated.
 
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{MS, Micros, SECOND, Time};
 
 /// No copy should be older.
 pub const MOST_AGE_US: Micros = 15 * 60 * SECOND;
 /// Leaves a copy and its retries a third of that age.
 const PERIOD_US: Micros = MOST_AGE_US / 3 * 2;
-/// A copy at a pause waits for so many times as long as the last one took.
+/// The copy of a change waits for so many times as long as the last one took.
 const REST_FACTOR: u64 = 10;
+/// It also waits until the service has given no answer for so long, but only for `BUSY_PERIOD_US` after the last copy.
+const QUIET_US: Micros = 400 * MS;
+const BUSY_PERIOD_US: Micros = 5 * SECOND;
 /// A peer that only restarts keeps its place.
 const ABSENCE_US: Micros = 60 * SECOND;
 /// This, or the time of a longer try, doubles with each failure.
@@ -33,8 +36,17 @@ pub struct Pace {
     /// When the last try began, and when it ended.
     last: Option<(Time, Time)>,
     failures: u32,
-    has_paused: bool,
     holder_away_since: Option<Time>,
+}
+
+/// What a volume's copy may lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lag {
+    None,
+    /// The service has given its last answer then, or has stopped.
+    Since(Time),
+    /// Its program has written by itself, and may go on.
+    Ongoing,
 }
 
 /// What follows a pass over files that keep changing.
@@ -74,15 +86,10 @@ impl Backoff {
 }
 
 impl Pace {
-    /// The container was paused, or has ended.
-    pub fn note_pause(&mut self) {
-        self.has_paused = true;
-    }
-
     /// Whether a copy begins now. The *holder* is the peer with the last one.
-    pub fn begins(&mut self, now: Time, is_holder_away: bool) -> bool {
+    pub fn begins(&mut self, now: Time, lag: Lag, is_holder_away: bool) -> bool {
         self.holder_away_since = is_holder_away.then(|| self.holder_away_since.unwrap_or(now));
-        let is_due = match (self.last, self.holder_away_since) {
+        match (self.last, self.holder_away_since) {
             (_, Some(since)) if now.since(since) < ABSENCE_US => false,
             (None, _) => true,
             (Some((began, ended)), _) if self.failures > 0 => {
@@ -90,11 +97,18 @@ impl Pace {
             }
             (_, Some(_)) => true,
             (Some((began, ended)), None) => {
-                now.since(began) >= PERIOD_US || self.has_paused && now.since(ended) >= REST_FACTOR * ended.since(began)
+                let rest_us = match lag {
+                    Lag::None => PERIOD_US,
+                    Lag::Since(at) if now.since(at) >= QUIET_US => 0,
+                    Lag::Since(_) | Lag::Ongoing => BUSY_PERIOD_US,
+                };
+                now.since(began) >= PERIOD_US || now.since(ended) >= rest_us.max(REST_FACTOR * ended.since(began))
             }
-        };
-        self.has_paused &= !is_due;
-        is_due
+        }
+    }
+
+    pub fn is_failing(&self) -> bool {
+        self.failures > 0
     }
 
     pub fn note_end(&mut self, began: Time, now: Time, has_failed: bool) {
@@ -133,27 +147,33 @@ mod tests {
 
     fn after_copy() -> Pace {
         let mut pace = Pace::default();
-        assert!(pace.begins(at(0), false));
+        assert!(pace.begins(at(0), Lag::None, false));
         pace.note_end(at(0), at(1), false);
         pace
     }
 
     #[test]
-    fn a_service_that_never_pauses_is_copied_every_ten_minutes() {
-        assert_eq!([599, 600].map(|seconds| after_copy().begins(at(seconds), false)), [false, true]);
+    fn a_volume_without_a_sign_of_change_is_looked_at_every_ten_minutes() {
+        assert_eq!([599, 600].map(|seconds| after_copy().begins(at(seconds), Lag::None, false)), [false, true]);
     }
 
     #[test]
-    fn a_pause_causes_one_copy_after_a_rest() {
-        let mut pace = after_copy();
-        pace.note_pause();
-        assert_eq!([10, 11, 12].map(|seconds| pace.begins(at(seconds), false)), [false, true, false]);
+    fn a_change_is_copied_after_ten_times_as_long_as_the_last_copy_took() {
+        assert_eq!([10, 11].map(|seconds| after_copy().begins(at(seconds), Lag::Since(at(2)), false)), [false, true]);
+    }
+
+    #[test]
+    fn a_quick_copy_follows_a_quiet_moment_at_once_and_steady_answers_every_five_seconds() {
+        let mut pace = Pace::default();
+        pace.note_end(at(0), at(0), false);
+        assert!(pace.begins(at(2), Lag::Since(at(1)), false));
+        assert_eq!([4, 5].map(|seconds| pace.begins(at(seconds), Lag::Since(at(seconds)), false)), [false, true]);
     }
 
     #[test]
     fn a_holder_that_is_away_is_replaced_after_a_minute() {
         let mut pace = after_copy();
-        assert_eq!([5, 64, 65].map(|seconds| pace.begins(at(seconds), true)), [false, false, true]);
+        assert_eq!([5, 64, 65].map(|seconds| pace.begins(at(seconds), Lag::None, true)), [false, false, true]);
     }
 
     #[test]

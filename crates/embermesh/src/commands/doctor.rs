@@ -202,6 +202,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     });
     findings.extend(status.incidents.iter().map(|incident| Finding::warning("node", &incident.found, &incident.mend)));
     findings.extend(status.missing_guards.iter().map(|guard| Finding::warning("guards", &guard.found, &guard.mend)));
+    findings.extend(status.majority_problems.iter().map(|it| Finding::failed("majority", &it.found, &it.mend)));
     findings.extend(status.certificate_problems.iter().map(|it| Finding::warning("tls", &it.found, &it.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
     findings.extend(status.why_limits_are_charged.iter().map(|why| {

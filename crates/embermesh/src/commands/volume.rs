@@ -144,8 +144,9 @@ pub(super) async fn list(client: &Client, namespace: &str) -> Result<Answer, Com
 }
 
 /// Such as `on n2, 3m old`.
-pub(super) fn describe_copy(CopyView { node, as_of_ms }: &CopyView) -> String {
+pub(super) fn describe_copy(CopyView { node, as_of_ms, is_complete }: &CopyView) -> String {
     match as_of_ms {
+        _ if *is_complete => format!("on {node}, complete"),
         Some(ms) => format!("on {node}, {} old", age_of(*ms)),
         None => format!("on {node}, of unknown age"),
     }

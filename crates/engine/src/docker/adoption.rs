@@ -32,6 +32,8 @@ pub(super) struct Leftover {
     pub(super) record: Option<Record>,
     /// Only a service has one.
     pub(super) stop_timeout: Option<Duration>,
+    /// Its lease is over, so another node may run the service.
+    has_lapsed: bool,
     pub(super) volume: Option<String>,
     pub(super) alone_since_ms: Option<u64>,
     pub(super) docker_id: String,
@@ -105,6 +107,7 @@ impl Shared {
         };
         Some(Leftover {
             found,
+            has_lapsed: absence.lapsed.contains(&docker_id),
             docker_id,
             record,
             stop_timeout: labels::stop_timeout(listed),
@@ -134,7 +137,7 @@ impl Shared {
     }
 
     async fn stop_if_service(&self, leftover: &Leftover) {
-        if let Some(stop_timeout) = leftover.stop_timeout
+        if let Some(stop_timeout) = leftover.stop_timeout.filter(|_| !leftover.has_lapsed)
             && let Err(error) = keeper::stop_service(&self.api, &leftover.docker_id, stop_timeout).await
         {
             tracing::warn!(was = leftover.found.id, %error, "a service of an earlier agent run is killed");

@@ -53,6 +53,7 @@ use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::OOM_EXIT_WINDOW;
 use crate::memory::{Account, Held};
 use crate::page_out::page_out;
+use crate::service::KeeperLease;
 use crate::service::server::Server;
 use crate::start_pages;
 use crate::{ContainerSpec, EngineError, Paged, Reply, call};
@@ -85,6 +86,7 @@ pub(super) struct Container {
     pub(super) server: Option<Server>,
     /// Its command is its first process, so Docker starts it only for that.
     is_one_off: bool,
+    lease: Option<Arc<KeeperLease>>,
     terms: Terms,
     warden_id: OnceLock<String>,
     /// Known beforehand, since Docker takes no calls while it shuts down.
@@ -131,6 +133,7 @@ impl Container {
             has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
             is_one_off: spec.one_off().is_some(),
+            lease: spec.lease().cloned(),
             terms: Terms::of(spec, config),
             warden_id: OnceLock::new(),
             first_process: OnceLock::new(),

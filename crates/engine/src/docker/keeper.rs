@@ -28,6 +28,7 @@ use super::DockerEngineConfig;
 use super::api::{Api, CHANGE, Failure, QUERY_TIMEOUT};
 use super::first_process::FirstProcess;
 use super::labels::{self, Owner};
+use super::leases::Leases;
 use super::meter::Meter;
 use super::open_commands::{Holder, OpenCommands};
 use crate::process::tether::Tether;
@@ -58,6 +59,8 @@ pub(super) struct Absence {
     may_be_older: bool,
     /// Docker's ids of the services that were paused for it.
     pub(super) was_running: BTreeSet<String>,
+    /// The same for those whose leases are over. They end without a thaw.
+    pub(super) lapsed: BTreeSet<String>,
 }
 
 /// The agent's end. Dropping it begins an absence.
@@ -124,11 +127,12 @@ pub fn keep(mut args: impl Iterator<Item = String>) -> ExitCode {
 
 async fn outlast_agent(plan: Plan) -> io::Result<()> {
     let terminations = signal(SignalKind::terminate())?;
-    let commands = OpenCommands::follow(Tether::new(io::stdin().as_fd().try_clone_to_owned()?)?).await;
-    tokio::join!(wait_out_absence(&plan, terminations), commands.end_all(&plan.socket)).0
+    let mut leases = Leases::new(plan.socket.clone());
+    let commands = OpenCommands::follow(Tether::new(io::stdin().as_fd().try_clone_to_owned()?)?, &mut leases).await;
+    tokio::join!(wait_out_absence(&plan, leases, terminations), commands.end_all(&plan.socket)).0
 }
 
-async fn wait_out_absence(plan: &Plan, mut terminations: Signal) -> io::Result<()> {
+async fn wait_out_absence(plan: &Plan, leases: Leases, mut terminations: Signal) -> io::Result<()> {
     let (mut ends_at, mut are_paused, mut is_terminated) = (None, false, false);
     loop {
         // No agent comes once the data folder has been deleted.
@@ -137,16 +141,20 @@ async fn wait_out_absence(plan: &Plan, mut terminations: Signal) -> io::Result<(
         if ledger.is_some() && absence.keeper != std::process::id() {
             return Ok(());
         }
+        let known_lapses = absence.lapsed.len();
+        absence.lapsed.extend(leases.over());
         let passed = Duration::from_millis(wall_ms().saturating_sub(*absence.since_ms.get_or_insert_with(wall_ms)));
         let ends_at = *ends_at.get_or_insert(Instant::now() + plan.max_absence.saturating_sub(passed));
         let Some(ledger) = ledger.as_mut().filter(|_| !is_terminated && Instant::now() < ends_at) else {
-            return end_services(plan).await.map_err(io::Error::other);
+            return end_services(plan, &absence.lapsed).await.map_err(io::Error::other);
         };
         if !are_paused {
             match async { absence.pause_services(&Api::connect(&plan.socket).await?, &plan.owner).await }.await {
                 Ok(0) => return Ok(()),
                 paused => are_paused = paused.is_ok(),
             }
+            ledger.write(&absence).ok();
+        } else if absence.lapsed.len() > known_lapses {
             ledger.write(&absence).ok();
         }
         ledger.0.unlock()?;
@@ -176,11 +184,13 @@ async fn services(api: &Api, owner: &Owner) -> Result<Vec<ContainerSummary>, Fai
     Ok(listed)
 }
 
-async fn end_services(plan: &Plan) -> Result<(), Failure> {
+async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Failure> {
     let api = Api::connect(&plan.socket).await?;
     let end = async |service: ContainerSummary| {
         let (id, label) = service.id.as_ref().zip(plan.owner.own_id(&service))?;
-        stop_service(&api, id, labels::stop_timeout(&service)?).await.ok();
+        if !lapsed.contains(id) {
+            stop_service(&api, id, labels::stop_timeout(&service)?).await.ok();
+        }
         api.remove(id).await.ok();
         api.remove(&plan.owner.warden_name(&label)).await.ok()
     };

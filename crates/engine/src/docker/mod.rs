@@ -39,6 +39,7 @@ mod images;
 mod isolation;
 mod keeper;
 mod labels;
+mod leases;
 mod meter;
 mod monitor;
 mod network;

@@ -4,6 +4,7 @@
 //! So the keeper holds a copy of each such connection. When the agent has gone, it ends the programs, and only then lets go.
 
 use std::collections::HashMap;
+use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::Weak;
@@ -19,7 +20,9 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::api::{Api, CHANGE, Failure, QUERY_TIMEOUT};
-use crate::process::tether::{Message, Tether};
+use super::leases::Leases;
+use crate::process::tether::{LEASE, Message, Tether};
+use crate::service::KeeperLease;
 
 const HOLD: u8 = b'h';
 const RELEASE: u8 = b'r';
@@ -108,6 +111,13 @@ impl Holder {
         }
     }
 
+    /// Gives the keeper the lease of a container, or without one tells it that the container has gone.
+    pub(super) fn share_lease(&self, docker_id: &str, lease: Option<&KeeperLease>) -> io::Result<()> {
+        let Some(tether) = self.0.upgrade() else { return Ok(()) };
+        let timer = lease.map(KeeperLease::share).transpose()?;
+        tether.send(LEASE, docker_id.as_bytes(), &Vec::from_iter(timer.iter().map(OwnedFd::as_raw_fd)))
+    }
+
     /// The program has ended.
     pub(super) fn release(&self, mark: &str) {
         if let Some(tether) = self.0.upgrade() {
@@ -118,10 +128,12 @@ impl Holder {
 
 impl OpenCommands {
     /// Returns when the agent has gone.
-    pub(super) async fn follow(agent: Tether) -> Self {
+    pub(super) async fn follow(agent: Tether, leases: &mut Leases) -> Self {
         let mut open = Self::default();
-        while let Some(Message { kind, body, files }) = agent.receive().await {
-            if kind == RELEASE {
+        while let Some(Message { kind, body, mut files }) = agent.receive().await {
+            if kind == LEASE {
+                leases.set(String::from_utf8_lossy(&body).into_owned(), files.pop());
+            } else if kind == RELEASE {
                 open.0.remove(&*String::from_utf8_lossy(&body));
             } else if let Ok(Held { mark, process }) = serde_json::from_slice(&body) {
                 open.0.insert(mark, (process, files));

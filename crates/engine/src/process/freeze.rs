@@ -48,6 +48,19 @@ pub(super) fn stop(members: impl Fn() -> io::Result<Vec<i32>>) -> Result<Vec<i32
     Err(FreezeError::StillRunning { running: running.len() })
 }
 
+/// Signals what `members` lists, until that shows no new process. One that a cgroup has frozen stops when it is thawed.
+pub(super) fn stop_without_waiting(members: impl Fn() -> Vec<i32>) {
+    let mut signalled = Vec::new();
+    for _ in 0..MAX_PASSES {
+        let pids = members();
+        if pids == signalled {
+            return;
+        }
+        signal_all(&pids, Signal::SIGSTOP);
+        signalled = pids;
+    }
+}
+
 /// Kills the current members and returns their number, excluding zombies. Repeat until it returns 0.
 pub(super) fn kill_members(scope: &Scope) -> io::Result<usize> {
     let mut pids = members(scope)?;

@@ -2,6 +2,9 @@
 //!
 //! A container without an agent is paused. So it can't outgrow the node's memory, use a permit or a volume that has gone to
 //! another node, or print more than its pipes hold. It ends in good order if no agent has taken it over in time.
+//!
+//! A single service also has a lease, since its agent may be stopped or cut off. While that is over, its processes are stopped by
+//! a signal, which the agent's use of the freezer does not undo. Such a container is killed without a thaw.
 
 use std::future::pending;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -9,18 +12,19 @@ use std::time::Duration;
 use std::{fs, io};
 
 use embermesh_host::remove_tree::remove_tree;
-use futures::future::join_all;
+use futures::future::{OptionFuture, join_all};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid};
 use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cgroups::Cgroup;
 use super::freeze;
-use super::members::{Scope, Stat, members};
+use super::members::{Scope, Stat, members, walk};
 use super::tether::{self, Message, Record, Role, Tether};
 use super::volume_link;
+use crate::service::keeper_lease::Expiry;
 
 /// How often it looks whether its socket is still there. No agent comes once the data folder has been deleted.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -34,6 +38,9 @@ pub(super) struct Keeper {
     /// Set from the end of the agent that sent that message.
     absence: Option<Absence>,
     is_stopping: bool,
+    lease: Option<Expiry>,
+    /// Its processes are stopped for want of the lease.
+    is_suspended: bool,
 }
 
 /// An agent that connects and then fails to start does not end it.
@@ -45,7 +52,8 @@ struct Absence {
 
 impl Keeper {
     pub(super) fn new(proxy: Pid, agent: Tether) -> Self {
-        Self { proxy, agent: Some(agent), kept: None, is_doomed: false, absence: None, is_stopping: false }
+        let (kept, is_doomed, absence, is_stopping, lease, is_suspended) = Default::default();
+        Self { proxy, agent: Some(agent), kept, is_doomed, absence, is_stopping, lease, is_suspended }
     }
 
     /// Returns when the container has to end.
@@ -57,7 +65,26 @@ impl Keeper {
                 }
                 continue;
             };
-            match agent.receive().await {
+            let message = tokio::select! {
+                biased;
+                () = self.lease_turns() => {
+                    self.follow_lease();
+                    // It may stay over for long, and the agent's orders must not wait for that.
+                    match timeout(LOOK_EVERY, self.next_message()).await {
+                        Ok(message) => message,
+                        Err(_) => continue,
+                    }
+                }
+                message = agent.receive() => message,
+            };
+            match message {
+                Some(mut message) if message.kind == tether::LEASE => {
+                    // A container that can't be frozen in time must not run.
+                    let Some(Ok(lease)) = message.files.pop().map(Expiry::new) else { return self.kept = None };
+                    self.lease = Some(lease);
+                    // Without a freezer, the signal is now the pause of the agent that adopts the container.
+                    self.is_suspended &= self.record().and_then(|it| it.cgroup).is_some_and(|it| it.is_frozen());
+                }
                 Some(message) if message.kind == tether::KEEP => (self.kept, self.absence) = (Some(message), None),
                 Some(message) if message.kind == tether::DOOM => self.is_doomed = true,
                 Some(message) if message.kind == tether::KILL => return self.kept = None,
@@ -70,7 +97,7 @@ impl Keeper {
     /// Gives a service its time to stop, unless its agent has said `KILL`. Returns when the container is to be killed.
     pub(super) async fn stop(&mut self) {
         self.is_stopping = true;
-        let Some(record) = self.record() else { return };
+        let Some(record) = self.record().filter(|_| !self.is_lease_over()) else { return };
         let Some(stop_timeout) = record.head.stop_timeout else { return };
         if let Some(cgroup) = &record.cgroup {
             cgroup.memory.set_limit(record.limit_mb << 20).ok();
@@ -85,6 +112,7 @@ impl Keeper {
         let drains =
             pipes.into_iter().map(|mut pipe| async move { tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await });
         let listener = self.listener(&record);
+        let lease = self.lease.take();
         let greet = async {
             while let Some(listener) = &listener
                 && self.greet(listener, tether::STOPPING).await.is_some()
@@ -92,6 +120,7 @@ impl Keeper {
         };
         tokio::select! {
             () = sleep(stop_timeout) => {}
+            Some(()) = OptionFuture::from(lease.as_ref().map(Expiry::over)) => {}
             () = async { tokio::join!(join_all(drains), greet, pending::<()>()); } => {}
         }
     }
@@ -109,6 +138,41 @@ impl Keeper {
             volume_link::remove_unused();
         }
         self.agent.iter().for_each(|agent| drop(agent.send(tether::EXIT, &[status], &[])));
+    }
+
+    async fn next_message(&self) -> Option<Message> {
+        self.agent.as_ref()?.receive().await
+    }
+
+    fn is_lease_over(&self) -> bool {
+        self.lease.as_ref().is_some_and(Expiry::is_over)
+    }
+
+    /// Returns when the processes may have to be stopped or continued.
+    async fn lease_turns(&self) {
+        match &self.lease {
+            Some(_) if self.is_suspended => {}
+            Some(lease) => lease.over().await,
+            None => pending().await,
+        }
+    }
+
+    /// A stop is repeated, since a timer of its own may continue a process.
+    fn follow_lease(&mut self) {
+        let own = getpid().as_raw();
+        let processes = || walk(own).map_or_else(|| members(&Scope::of(own)), Ok).unwrap_or_default();
+        if !self.is_lease_over() {
+            if std::mem::take(&mut self.is_suspended) {
+                // Children first, since a parent such as `su` stops itself when it finds its child stopped.
+                freeze::signal_all(&Vec::from_iter(processes().into_iter().rev()), Signal::SIGCONT);
+            }
+            return;
+        }
+        // Without a freezer, the agent pauses a container by the same signal. That pause must outlast the lease's renewal.
+        self.is_suspended |= !Stat::read(self.proxy.as_raw()).is_some_and(Stat::is_stopped);
+        if self.is_suspended {
+            freeze::stop_without_waiting(processes);
+        }
     }
 
     /// `None` if none has come, or can come.

@@ -14,6 +14,7 @@ use tokio::process::Child;
 
 use super::tether::{self, Record, Role, Tether};
 use super::volume_link::VolumeLink;
+use crate::ContainerSpec;
 
 /// Dropping it has the supervisor end the container in good order, unless that has been [handed over](Self::hand_over).
 #[derive(Debug)]
@@ -61,6 +62,13 @@ impl Supervised {
         record.roles = files.iter().map(|(role, _)| *role).collect();
         let numbers = Vec::from_iter(files.iter().map(|(_, file)| file.as_raw_fd()));
         self.tether.iter().try_for_each(|tether| tether.send(tether::KEEP, &serde_json::to_vec(&record)?, &numbers))
+    }
+
+    /// Comes before the service's program starts, or is thawed.
+    pub(super) fn share_lease(&self, spec: &ContainerSpec) -> Result<(), String> {
+        let Some((lease, tether)) = spec.lease().zip(self.tether.as_ref()) else { return Ok(()) };
+        let shared = lease.share().and_then(|timer| tether.send(tether::LEASE, &[], &[timer.as_raw_fd()]));
+        shared.map_err(|error| format!("its keeper gets no lease: {error}"))
     }
 
     pub(super) fn copy_of(&self, role: Role) -> io::Result<Option<OwnedFd>> {

@@ -5,6 +5,7 @@
 //! ```text
 //! agent                                 supervisor
 //!     KEEP, record, files        ───►   keeps them, and the container beyond the end of this connection
+//!     LEASE, timer               ───►   stops the processes while that timer is over
 //!     DOOM, STOP or KILL         ───►
 //!     (the next one connects)    ◄───   PAUSED, WAS_RUNNING or STOPPING, record, files
 //!                                ◄───   EXIT, status
@@ -36,6 +37,7 @@ pub(super) const VERSION: u32 = 2;
 pub(super) const EXTENSION: &str = "supervisor";
 
 pub(super) const KEEP: u8 = b'k';
+pub(crate) const LEASE: u8 = b'l';
 /// The container is being stopped, so it is not to be paused or adopted.
 pub(super) const DOOM: u8 = b'd';
 /// End it in good order.
@@ -77,6 +79,9 @@ pub(super) struct Record {
     pub(super) socket: PathBuf,
     pub(super) max_absence: Duration,
     pub(super) server: Option<Reached>,
+    /// A supervisor of the preceding release would take a `LEASE` for a `STOP`.
+    #[serde(default)]
+    pub(super) takes_leases: bool,
     /// One for each file of the message.
     pub(super) roles: Vec<Role>,
 }

@@ -130,7 +130,8 @@ impl Adopter {
         }
         if !self.context.driver().look(|core| core.inventory().is_adopting(container)) {
             // The core has given it up, perhaps before the engine knew it by that id. No other task would remove it.
-            if let Some(services) = self.containers.engine().services() {
+            let may_thaw = self.containers.get(container).is_none_or(|local| !local.lacks_lease());
+            if let Some(services) = self.containers.engine().services().filter(|_| may_thaw) {
                 services.stop(&id, true).await;
             }
             self.containers.engine().remove(&id).await.ok();
@@ -168,6 +169,8 @@ impl Adopter {
             service.volume =
                 Some(self.containers.volumes.mount(container, entry, &volume, None).await.map_err(|(_, why)| why)?);
         }
+        // Without its lease, it could not be stopped in good order.
+        self.containers.get(container).inspect(|local| _ = self.containers.keeper_leases.try_renew(container, local));
         Ok(spec)
     }
 

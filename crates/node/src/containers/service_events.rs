@@ -9,7 +9,7 @@ use embermesh_core::input::Readiness;
 use embermesh_core::output::Event;
 use embermesh_engine::{Engine, EngineError};
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::LocalContainer;
 use super::table::ContainerTable;
@@ -58,6 +58,8 @@ impl ReadinessChecks {
         if local.is_one_off.load(Ordering::Relaxed) {
             return self.context.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
         }
+        let began = Instant::now();
+        let was_frozen = || local.lease.as_ref().is_some_and(|lease| !lease.is_valid_since(began));
         let stalled_before = local.memory_use.stalled();
         let faults_before = local.memory_use.faults();
         let waited_for_pages = || {
@@ -71,6 +73,7 @@ impl ReadinessChecks {
         };
         let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
             Ok(Ok(())) => (Readiness::Ready, None),
+            _ if was_frozen() => (Readiness::Unknown, None),
             Ok(Err(EngineError::Refused(why))) => (Readiness::Refused, Some(why)),
             Ok(Err(_)) => (Readiness::Unknown, None),
             Err(_) if waited_for_memory() => (Readiness::Unknown, None),

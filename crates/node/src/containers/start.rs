@@ -150,6 +150,7 @@ impl Containers {
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
             service.env = self.environment_of_image(container, &entry, volume.as_deref()).await?;
         }
+        Box::pin(self.keeper_leases.admit_start(container)).await?;
         self.bring_up(&spec, cell).await?;
         if !self.table.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.

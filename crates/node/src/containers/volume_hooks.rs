@@ -1,9 +1,12 @@
 //! All that containers know of volumes: the calls at a container's start and end. The module `volumes` answers them.
 
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use embermesh_core::ActionId;
+use embermesh_core::{ActionId, NodeId};
 use embermesh_engine::service::VolumeSpec;
 use embermesh_types::volume::Volume;
 use futures::future::BoxFuture;
@@ -11,6 +14,23 @@ use futures::future::BoxFuture;
 use super::start::Failure;
 use super::trials::{TrialOptions, Verdict};
 use crate::actions::registry::entity::Action;
+
+/// What a container has of its volume. All that it says to others passes through.
+pub(crate) trait VolumeGate: Debug + Send + Sync {
+    /// The container's bytes may acknowledge a write. They wait for the result, if there is one, and are dropped if that is false.
+    fn pass(self: Arc<Self>) -> Option<BoxFuture<'static, bool>>;
+
+    /// `contests` are the heirs that may have taken volumes from this node.
+    fn possession(&self, contests: &BTreeSet<NodeId>) -> Possession;
+}
+
+/// Whether this node still has a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Possession {
+    Certain,
+    Contested(NodeId),
+    Lost,
+}
 
 /// The calls that name a container do nothing if it has no volume.
 #[async_trait]
@@ -33,7 +53,7 @@ pub(crate) trait VolumeHooks: Send + Sync {
     /// Until its resume, its files don't change.
     fn note_pause(&self, container: u64);
 
-    /// This is a good time for a copy.
+    /// This is a good time to look for changes that the kernel does not tell of.
     fn note_rest(&self, container: u64);
 
     /// Comes before a container is stopped. If it seeds a volume, the result makes the last copy, and is awaited after the stop.

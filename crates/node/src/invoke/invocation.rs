@@ -150,7 +150,7 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
             "no live node has the labels and the processor that it needs, outside dedicated memory, or those are drained or can't confine it (see `embermesh members` and `embermesh doctor`)"
         }
         Lack::Majority => {
-            "it has `needs-majority`, and this node sees at most half of the members (`embermesh forget` removes dead ones)"
+            "it has one instance or `needs-majority`, and this node sees at most half of the members (`embermesh forget` removes dead ones)"
         }
         Lack::Memory => {
             "running calls held the memory for all of `protocol.max_memory_wait`, as do actions that wait for each other \

@@ -23,7 +23,8 @@ use crate::containers::trials::TrialOptions;
 use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
-use crate::tenants;
+use crate::tenants::wire as quota_wire;
+use crate::tenure::wire as tenure_wire;
 use crate::volumes::mesh::down;
 
 pub(super) struct Service {
@@ -137,7 +138,33 @@ impl Mesh for Service {
     }
 
     async fn quota(&self, request: Request<v1::QuotaMessage>) -> Reply<v1::Ack> {
-        self.node.context.step(Input::QuotaReceived(Box::new(tenants::wire::decode(self.authorized(request)?)?)));
+        self.node.context.step(Input::QuotaReceived(Box::new(quota_wire::decode(self.authorized(request)?)?)));
+        Ok(Response::new(v1::Ack {}))
+    }
+
+    async fn renew(&self, request: Request<v1::RenewRequest>) -> Reply<v1::RenewReply> {
+        let promise = self.node.tenures.on_renewal(&tenure_wire::renewal(self.authorized(request)?)?);
+        let promise = promise.ok_or_else(|| Status::failed_precondition("the caller is no live member here"))?;
+        Ok(Response::new(tenure_wire::renew_reply(&promise)))
+    }
+
+    async fn farewell(&self, request: Request<v1::FarewellRequest>) -> Reply<v1::FarewellReply> {
+        let is_relied_on = self.node.tenures.on_farewell(&tenure_wire::farewell(&self.authorized(request)?)?);
+        Ok(Response::new(v1::FarewellReply { is_dismissed: !is_relied_on }))
+    }
+
+    async fn takeover(&self, request: Request<v1::TakeoverRequest>) -> Reply<v1::TakeoverReply> {
+        let takeover = tenure_wire::takeover(&self.authorized(request)?)?;
+        if takeover.primary == *self.node.context.id() {
+            return Err(Status::aborted("the primary lives"));
+        }
+        let ballot = self.node.tenures.on_takeover(&takeover).await;
+        let ballot = ballot.ok_or_else(|| Status::failed_precondition("the primary may still have its tenure"))?;
+        Ok(Response::new(tenure_wire::takeover_reply(ballot)))
+    }
+
+    async fn nominate(&self, request: Request<v1::NominateRequest>) -> Reply<v1::Ack> {
+        self.node.volumes.on_nomination(self.authorized(request)?).await?;
         Ok(Response::new(v1::Ack {}))
     }
 

@@ -42,6 +42,7 @@ impl Executor for Parts {
             }
             Output::Protect { container, is_protected } => containers.pager.protect(container, is_protected),
             Output::ServiceRests { container } => containers.volumes.note_rest(container),
+            Output::TenureWanted => self.tenures.want(),
             Output::OfferVolume { action, heir } => self.volumes.spawn_offer(action, heir),
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),

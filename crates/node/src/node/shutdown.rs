@@ -92,6 +92,11 @@ impl Parts {
             self.records.hand_last_records_over().await;
             self.membership.publish_gone();
         }
+        if restarts {
+            self.volumes.note_restart().await;
+        }
+        self.tenures.say_farewell(restarts).await;
+        self.containers.keeper_leases.renew_all();
         self.membership.leave().await;
         self.context.lifecycle().stop_tasks().await;
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {

@@ -63,9 +63,11 @@ use crate::services::Services;
 use crate::telemetry::Telemetry;
 use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
 use crate::telemetry::metrics::Metrics;
+use crate::tenure::Tenures;
 use crate::volumes::Volumes;
 use crate::volumes::mesh::down::DownServices;
 use crate::volumes::mounter::{Hooks, Mounter};
+use crate::volumes::seals::Seals;
 use crate::volumes::seeding::Seeder;
 
 /// How often the node gossips its status and starts due registry exchanges.
@@ -246,8 +248,16 @@ impl Node {
             let authenticator = security.authenticator().cloned();
             let table = Arc::new(ContainerTable::new(context.clone()));
             let trials = Arc::new(Trials::new(actions.clone()));
-            let mounter =
-                Arc::new(Mounter::new(engine.clone(), table.clone(), trials.clone(), actions.clone(), context.clone()));
+            let tenures = Arc::new(Tenures::new(membership.clone(), context.clone()));
+            let seals = Arc::new(Seals::new(tenures.clone(), membership.clone(), context.clone()));
+            let mounter = Arc::new(Mounter::new(
+                seals,
+                engine.clone(),
+                table.clone(),
+                trials.clone(),
+                actions.clone(),
+                context.clone(),
+            ));
             let seeder = Arc::new(Seeder::new(mounter.clone(), engine.clone(), table.clone(), context.clone()));
             let containers = Arc::new(Containers::new(
                 engine,
@@ -258,6 +268,7 @@ impl Node {
                 authenticator.clone(),
                 parts.clone(),
                 parts.clone(),
+                tenures.clone(),
                 membership.clone(),
                 context.clone(),
             ));
@@ -311,6 +322,7 @@ impl Node {
             let volumes = Arc::new(Volumes::new(
                 mounter,
                 seeder,
+                tenures.clone(),
                 actions.clone(),
                 containers.clone(),
                 membership.clone(),
@@ -355,6 +367,7 @@ impl Node {
             });
             Parts {
                 ingress,
+                tenures,
                 certificates,
                 operations,
                 events,
@@ -376,6 +389,9 @@ impl Node {
         });
         let lifecycle = parts.context.lifecycle();
         parts.membership.recall_members();
+        parts.tenures.tick();
+        lifecycle.until_stopped(parts.tenures.clone().keep());
+        parts.spawn(|parts| async move { parts.containers.keeper_leases.keep().await });
         let membership = parts.membership.clone();
         lifecycle.track(async move { vital(roster::save_periodically(&membership)).await });
         let context = parts.context.clone();
@@ -407,6 +423,8 @@ impl Node {
         let (actions, context) = (parts.actions.clone(), parts.context.clone());
         lifecycle.track(async move { vital(crate::containers::running_services::keep(&actions, &context)).await });
         lifecycle.until_stopped(parts.volumes.clone().tend());
+        lifecycle.until_stopped(parts.volumes.clone().stand_by());
+        lifecycle.until_stopped(parts.volumes.clone().settle_contests());
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
             lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener, port_80))));

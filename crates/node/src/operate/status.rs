@@ -201,6 +201,7 @@ impl Operations {
             incidents: self.incidents(),
             missing_guards: self.containers.missing_guards(),
             certificate_problems: self.certificates.problems(),
+            majority_problems: self.volumes.tenures.problems(),
             leave_failed: self.departure.failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.context.identity().memory_mb(),

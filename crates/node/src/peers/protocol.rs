@@ -42,6 +42,8 @@ pub(crate) enum Feature {
     AddedVolume,
     /// It ignores the annotation, so a database would not find the files that are named after its host.
     HostName,
+    /// It would answer no renewal, and would start a single service beside that of a silent node.
+    Tenures,
     /// It stops without waiting for the primaries whose 202s it holds, which would then lack its vote.
     DefaultCopies,
 }
@@ -93,7 +95,7 @@ impl Feature {
 
     fn protocol(self) -> u32 {
         match self {
-            Self::AddedVolume | Self::HostName | Self::DefaultCopies => 7,
+            Self::AddedVolume | Self::HostName | Self::Tenures | Self::DefaultCopies => 7,
         }
     }
 
@@ -103,6 +105,7 @@ impl Feature {
                 "a volume for a service that has none yet, also for an image's VOLUME unless it is --disposable,"
             }
             Self::HostName => "the annotation `host-name`",
+            Self::Tenures => "a failover",
             Self::DefaultCopies => "a second copy of 202s by default",
         }
     }

@@ -145,6 +145,30 @@ impl Sender for v1::VetoRequest {
     }
 }
 
+impl Sender for v1::RenewRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
+    }
+}
+
+impl Sender for v1::FarewellRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
+    }
+}
+
+impl Sender for v1::TakeoverRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
+    }
+}
+
+impl Sender for v1::NominateRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
+    }
+}
+
 impl Sender for v1::StartAheadRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         self.from == caller.node && self.succeeds.as_ref().is_none_or(|container| container.owner == caller.node)

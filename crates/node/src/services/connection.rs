@@ -80,8 +80,11 @@ impl Services {
         };
         match opened {
             Ok(opened) => {
+                // A consumer acknowledges its jobs on a connection of its own.
+                let client = Tunnel::of(Box::new(connection));
+                let client = local.gate().into_iter().fold(client, super::gate::tunnel);
                 drop(local);
-                opened.attend(Box::new(connection)).await;
+                opened.join(client).await;
             }
             Err(why) => {
                 local.traffic.note_bytes();

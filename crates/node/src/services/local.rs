@@ -7,20 +7,30 @@ use embermesh_core::Input;
 use embermesh_engine::EngineError;
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::pump::Tunnel;
 use super::slot::Slot;
 use super::sticky::begins_session;
-use super::{Errand, Error, Offer, Rest, Sent, Services};
+use super::{Errand, Error, Offer, Rest, Sent, Services, gate};
+use crate::containers::keeper_leases::NO_MAJORITY;
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
 pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// How long a request waits at a container that is frozen for want of its lease. That is enough after a partition has healed.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
         let Some(local) = self.containers.get(container) else { return Ok(None) };
         let Some(service) = local.entry.service() else { return Err(Error::no_service()) };
+        if local.lacks_lease() {
+            match timeout(LEASE_TIMEOUT, Box::pin(self.containers.keeper_leases.await_valid(container))).await {
+                Ok(true) => {}
+                Ok(false) => return Ok(None),
+                Err(_) => return Err(Error::NotRun(NO_MAJORITY.to_owned())),
+            }
+        }
         slot.enter(local.aborted.subscribe());
         slot.up_since = local.up_since();
         let moved = slot.moved();
@@ -63,6 +73,12 @@ impl Services {
             let connection =
                 hyper::upgrade::on(&mut response).await.map_err(|error| Error::Failed(error.to_string()))?;
             Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(Box::new(TokioIo::new(connection)))))))
+        };
+        let head = async {
+            match (head.await?, local.gate()) {
+                (Some(response), Some(gate)) => gate::response(response, gate).await.map(Some),
+                (response, _) => Ok(response),
+            }
         };
         let stalled_before = local.memory_use.stalled();
         let expiry = |length| local.memory_use.call_timeout(length).expiry();

@@ -65,7 +65,7 @@ fn decode_report(report: v1::QuotaReport) -> Result<Report, Status> {
     Ok(Report { number, table: table.map(decode_serial), view, silent, lines, wants, mb_ms })
 }
 
-fn encode_grant(Grant { report, ttl_us, allowances, granted, give_way }: Grant) -> v1::QuotaGrant {
+fn encode_grant(Grant { report, ttl_us, allowances, granted, give_way, is_complete }: Grant) -> v1::QuotaGrant {
     let allowance = |(resource, Allowance { most, total, cap, exhausted_for_us, reason })| {
         let (resource, reason) = (encode_resource(resource), reason.map(|reason| reason.to_string()));
         v1::QuotaAllowance { resource, most, total, cap, exhausted_for_us, reason }
@@ -77,11 +77,12 @@ fn encode_grant(Grant { report, ttl_us, allowances, granted, give_way }: Grant) 
         granted: granted.iter().map(ToString::to_string).collect(),
         least_idle_us: give_way.as_ref().map_or(0, |order| order.least_idle_us),
         give_way: give_way.map(|order| encode_resource(order.resource)).unwrap_or_default(),
+        is_complete,
     }
 }
 
 fn decode_grant(grant: v1::QuotaGrant) -> Grant {
-    let v1::QuotaGrant { report, ttl_us, allowances, granted, give_way, least_idle_us } = grant;
+    let v1::QuotaGrant { report, ttl_us, allowances, granted, give_way, least_idle_us, is_complete } = grant;
     let allowance = |v1::QuotaAllowance { resource, most, total, cap, exhausted_for_us, reason }| {
         let reason = reason.map(Into::into);
         Some((decode_resource(&resource)?, Allowance { most, total, cap, exhausted_for_us, reason }))
@@ -92,6 +93,7 @@ fn decode_grant(grant: v1::QuotaGrant) -> Grant {
         allowances: allowances.into_iter().filter_map(allowance).collect(),
         granted: granted.into_iter().map(Into::into).collect(),
         give_way: decode_resource(&give_way).map(|resource| GiveWay { resource, least_idle_us }),
+        is_complete,
     }
 }
 

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::output::IntentKind;
+use embermesh_core::Time;
 use embermesh_core::time::SECOND;
 use embermesh_core::volume::pace::Backoff;
 use embermesh_core::volume::snapshots::{expired, is_daily_due, next_to_make_room};
 use embermesh_core::volume::{Duty, Role};
-use embermesh_core::{Input, Time};
 use embermesh_store::volumes::StoredVolume;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, timeout_at};
@@ -21,6 +20,8 @@ use crate::tenants::shared_room::{SharedRoom, Taken};
 use crate::volumes::mounter::{EXIT_PATIENCE, Folder};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// For the volumes that have changed.
+const GLANCE_EVERY: Duration = Duration::from_millis(250);
 const COPIES_AT_ONCE: u32 = 3;
 const COPIES_OF_NAMESPACE: u32 = 2;
 /// A copy's node asks whether it is still needed, once its primary has not called for so long.
@@ -60,14 +61,15 @@ impl Volumes {
             let mut all = self.index().all();
             all.sort_by_key(|folder| folder.volume.title.copy.as_ref().map(|copy| copy.as_of_ms));
             self.tidy();
-            self.note_pauses();
             self.give_way(&all).await;
             // By namespace. The end of a chore then costs one look, and not one at each folder.
             let mut waiting: BTreeMap<&str, VecDeque<&str>> = BTreeMap::new();
             for folder in all.iter().filter(|folder| self.begin_chore(folder, &places).is_err()) {
                 waiting.entry(&folder.volume.marker.namespace).or_default().push_back(&folder.volume.id);
             }
-            while Instant::now() < next_look && timeout_at(next_look, self.index().woken()).await.is_ok() {
+            while Instant::now() < next_look {
+                let next_glance = if all.is_empty() { next_look } else { next_look.min(Instant::now() + GLANCE_EVERY) };
+                timeout_at(next_glance, self.index().woken()).await.ok();
                 for queue in waiting.values_mut() {
                     while let Some(id) = queue.front()
                         && self.index().get(id).is_none_or(|folder| self.begin_chore(&folder, &places).is_ok())
@@ -75,7 +77,7 @@ impl Volumes {
                         queue.pop_front();
                     }
                 }
-                self.note_pauses();
+                self.follow_changes(&places);
                 for folder in self.mounter.refresh_volumes().await {
                     self.begin_chore(&folder, &places).ok();
                 }
@@ -92,13 +94,19 @@ impl Volumes {
         (!matches!(duty, Duty::Publish | Duty::Copy) || self.service_of(volume).is_some()).then_some(duty)
     }
 
-    fn note_pauses(&self) {
-        for id in self.mounter.take_resting_volumes() {
-            self.tended(&id, |it| it.pace.note_pause());
-        }
+    /// A volume whose copies keep failing is left to the slower look at all folders.
+    fn follow_changes(self: &Arc<Self>, places: &SharedRoom) {
+        self.mounter.seals.notice_writes();
+        self.mounter.seals.retain_lagging(|id| {
+            let folder = self.index().get(id).filter(|folder| self.duty_of(&folder.volume) == Some(Duty::Copy));
+            let Some(folder) = folder.filter(|_| !self.tended(id, |it| it.pace.is_failing())) else { return false };
+            self.begin_chore(&folder, places).ok();
+            true
+        });
     }
 
     fn tidy(&self) {
+        self.mounter.seals.retain(|id| self.index().get(id).is_some());
         self.by_id.lock().retain(|id, it| {
             it.pulls.retain(|pull| !pull.is_abandoned());
             let is_open = it.session.try_lock().is_ok_and(|mut session| {
@@ -177,7 +185,8 @@ impl Volumes {
         match chore {
             Chore::Duty(Duty::Copy) => {
                 let is_holder_away = title.copy.as_ref().is_some_and(|copy| !peers.is_live(&copy.node));
-                self.tended(id, |it| it.pace.begins(now, is_holder_away))
+                let lag = self.mounter.seals.lag_of(id, now);
+                self.tended(id, |it| it.pace.begins(now, lag, is_holder_away))
             }
             Chore::Duty(Duty::AskIfSpare) => self.tended(id, |it| it.asks_at <= now),
             Chore::Duty(Duty::Deliver) if self.published_term(&folder.volume).is_none_or(|it| it <= title.term) => {
@@ -258,15 +267,27 @@ impl Volumes {
         }
     }
 
+    /// Another folder has become the volume, so its container here is killed.
+    fn lose(&self, id: &str) {
+        self.mounter.seals.get(id).inspect(|gate| gate.lose());
+        self.containers.keeper_leases.renew_all();
+    }
+
+    /// Files that its heir has got too become a copy instead.
     async fn set_aside(&self, volume: &StoredVolume) -> Result<(), Error> {
-        if let Some(container) = self.mounter.volume_user(&volume.id) {
-            self.context.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
-        }
+        self.lose(&volume.id);
         let _fence = self.mounter.fence_volume(volume, EXIT_PATIENCE).await?;
+        self.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
         let title = volume.title.clone();
+        let as_copy = self.published_term(volume).and_then(|later| title.outlived(&later));
         let index = self.index().clone();
         self.edit(&VolumeKey::of(volume), move |volume, session| {
-            if volume.title == title {
+            if volume.title != title {
+                return Ok(());
+            }
+            if let Some(as_copy) = as_copy.filter(|_| volume.has_only_copied_files()) {
+                volume.set_title(as_copy)?;
+            } else {
                 let id = new_id();
                 tracing::warn!(volume = volume.id, id, "the files of a volume are superseded, and get another id");
                 *session = None;

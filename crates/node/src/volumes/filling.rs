@@ -161,7 +161,6 @@ impl Volumes {
         let epoch = self.context.epoch().0;
         let replaced = self.on_disk(volume, move |volume| replace(volume, epoch, &wanted, spool)).await;
         self.mounter.note_volume_changed(&volume.id);
-        self.tended(&volume.id, |it| it.pace.note_pause());
         Ok(replaced?)
     }
 

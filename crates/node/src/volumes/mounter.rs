@@ -40,6 +40,7 @@ use crate::containers::start::{Failure, given_up};
 use crate::containers::table::ContainerTable;
 use crate::containers::trials::{Trials, Turn};
 use crate::context::Context;
+use crate::volumes::seals::Seals;
 
 /// In the data folder.
 const FOLDER: &str = "volumes";
@@ -55,13 +56,22 @@ struct Mounts {
     by_id: Mutex<BTreeMap<String, Mount>>,
     /// The id of each container's volume.
     of_containers: Mutex<BTreeMap<u64, String>>,
-    /// The volumes whose containers were paused, or have ended.
-    resting: Mutex<BTreeSet<String>>,
 }
 
 /// Names a time in which nothing changes a volume's files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Rest(u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writer {
+    Nobody,
+    /// Its answers pass through the volume's gate.
+    Server,
+    /// It acknowledges its jobs on connections that this node may not see.
+    Worker,
+    /// A deployment, a stop, a fill or the like, which will end.
+    Operation,
+}
 
 /// What this epoch knows of the use of one volume.
 #[derive(Default)]
@@ -122,6 +132,7 @@ impl Mount {
 pub(crate) struct Mounter {
     /// Blocking work takes it along.
     mounts: Arc<Mounts>,
+    pub(super) seals: Arc<Seals>,
     engine: Arc<dyn Engine>,
     table: Arc<ContainerTable>,
     trials: Arc<Trials>,
@@ -131,13 +142,14 @@ pub(crate) struct Mounter {
 
 impl Mounter {
     pub(crate) fn new(
+        seals: Arc<Seals>,
         engine: Arc<dyn Engine>,
         table: Arc<ContainerTable>,
         trials: Arc<Trials>,
         actions: Arc<Actions>,
         context: Arc<Context>,
     ) -> Self {
-        Self { mounts: Arc::default(), engine, table, trials, actions, context }
+        Self { mounts: Arc::default(), seals, engine, table, trials, actions, context }
     }
 
     /// Never makes a folder, so a service can't start on an empty one in the place of its data.
@@ -226,6 +238,7 @@ impl Mounter {
                 Box::pin(self.expose_trial(&volume, service)).await.map_err(unusable)?;
             }
         }
+        local.set_gate(self.seals.gate_of(&volume));
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.table.read();
         containers.get(&container).ok_or_else(given_up)?;
@@ -244,12 +257,23 @@ impl Mounter {
     fn note_volume_rests(&self, container: u64) {
         if let Some(id) = self.mounts.id_of(container) {
             self.mounts.with(&id, |it| it.rest.0 += 1);
-            self.mounts.resting.lock().insert(id);
+            self.seals.get(&id).inspect(|gate| gate.ask_for_look());
         }
     }
 
-    pub(crate) fn take_resting_volumes(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.mounts.resting.lock())
+    /// Who may change the volume's files just now.
+    pub(super) fn volume_writer(&self, id: &str) -> Writer {
+        let (user, is_held, is_tried) = self.mounts.with(id, |it| {
+            (it.user.as_ref().map(|user| user.container), Arc::strong_count(&it.turn) > 1, !it.attempts.is_empty())
+        });
+        match user.and_then(|container| self.table.get(container)) {
+            _ if is_tried => Writer::Operation,
+            Some(local) if local.is_being_removed() || local.is_one_off() => Writer::Operation,
+            Some(local) if local.entry.service().is_some_and(|service| service.worker) => Writer::Worker,
+            Some(_) => Writer::Server,
+            None if is_held => Writer::Operation,
+            None => Writer::Nobody,
+        }
     }
 
     /// `None` while a program may write. Between two calls with the same result, the files have not changed.
@@ -361,9 +385,15 @@ impl Mounter {
         self.in_volumes(move |root| StoredVolume::open_in(root, &namespace, &id)).await
     }
 
+    /// The volume's copy is not sealed while somebody has the turn, unless that is a server.
     pub(crate) async fn turn_at(&self, id: &str, patience: Duration) -> io::Result<OwnedMutexGuard<()>> {
         let turn = self.mounts.with(id, |it| it.turn.clone());
-        timeout(patience, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))
+        let turn =
+            timeout(patience, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))?;
+        if let Some(gate) = self.seals.get(id) {
+            Box::pin(gate.unseal()).await.map_err(io::Error::other)?;
+        }
+        Ok(turn)
     }
 
     fn volumes_folder(&self) -> PathBuf {

@@ -195,7 +195,7 @@ impl Volumes {
             .map(drop)
     }
 
-    fn tell(&self, volume: &StoredVolume, heir: &NodeId, step: MoveStep) {
+    pub(super) fn tell(&self, volume: &StoredVolume, heir: &NodeId, step: MoveStep) {
         let action = service_id(volume);
         tracing::info!(%action, %heir, ?step, "moving a volume");
         self.context.telemetry().publish_event(Event::VolumeMove { action, heir: heir.clone(), step });

@@ -163,7 +163,7 @@ impl Volumes {
     }
 
     /// The version that was published when the copy was made. A later one needs its own snapshot before it starts on these files.
-    fn version_of_copy(&self, copy: &StoredVolume) -> Option<String> {
+    pub(super) fn version_of_copy(&self, copy: &StoredVolume) -> Option<String> {
         let as_of_ms = copy.title.copy.as_ref().map_or(u64::MAX, |replica| replica.as_of_ms);
         let revisions = Vec::from_iter(self.service_of(copy)?.revisions());
         revisions.iter().find(|it| it.updated_ms <= as_of_ms).or(revisions.last()).map(|it| it.version.clone())

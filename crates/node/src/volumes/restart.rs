@@ -1,10 +1,17 @@
 //! While a node was away, a copy may have been recovered, or its disk restored from an old snapshot. So it asks before any start.
+//!
+//! With three members or more, a majority tells of each takeover. A smaller mesh has to hear from the holder of the copy itself.
 
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_core::volume::{Role, Title};
+use embermesh_host::data_dir::remove_durably;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::StoredVolume;
 use futures::future::join_all;
@@ -21,6 +28,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The copy may have gone to the next peer in line.
 const MOST_ASKED: usize = 4;
 const CHECKS_AT_ONCE: usize = 64;
+const LONGEST_RESTART_MS: u64 = 60_000;
 
 /// A primary, with its turn among the containers.
 pub(crate) struct Unchecked(StoredVolume, OwnedMutexGuard<()>);
@@ -42,6 +50,14 @@ impl Volumes {
 
     pub(crate) async fn check_primaries(self: Arc<Self>, held: Vec<Unchecked>) {
         let volumes = &self;
+        let marker = self.restart_marker();
+        let take_marker = move || {
+            let restarted_ms = fs::read_to_string(&marker).ok().and_then(|text| text.parse::<u64>().ok());
+            remove_durably(&marker).ok().and(restarted_ms)
+        };
+        let restarted_ms = self.context.lifecycle().blocking().run(take_marker).await.ok().flatten();
+        let has_just_served = restarted_ms.is_some_and(|ms| self.context.wall_ms().abs_diff(ms) < LONGEST_RESTART_MS);
+        self.are_checked.store(has_just_served, Ordering::Relaxed);
         let heard_by = Instant::now() + 2 * PATIENCE;
         let check = |Unchecked(volume, turn)| async move {
             volumes.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
@@ -55,7 +71,28 @@ impl Volumes {
             timeout(PATIENCE, join_all(checks)).await.ok();
             drop(turn);
         };
+        let holders = BTreeSet::from_iter(held.iter().filter_map(|it| Some(it.0.title.copy.as_ref()?.node.clone())));
+        let stamp = self.tenures.next_stamp();
+        self.tenures.change(|tenure, _| {
+            if !tenure.is_needed() && !has_just_served {
+                holders.iter().for_each(|holder| tenure.contest(holder, stamp));
+            }
+        });
         stream::iter(held).for_each_concurrent(CHECKS_AT_ONCE, check).await;
+        self.are_checked.store(true, Ordering::Relaxed);
+    }
+
+    /// Spares the next agent, which follows at once, the wait for a holder that is down.
+    pub(crate) async fn note_restart(&self) {
+        let is_certain = self.are_checked.load(Ordering::Relaxed) && self.tenures.right().contests.is_empty();
+        if is_certain && !self.index().all().is_empty() {
+            let (marker, now_ms) = (self.restart_marker(), self.context.wall_ms());
+            self.context.lifecycle().blocking().run(move || fs::write(marker, now_ms.to_string())).await.ok();
+        }
+    }
+
+    fn restart_marker(&self) -> PathBuf {
+        self.context.identity().data_dir().join("restarting")
     }
 
     /// Gives up this node's title if the peer has newer files. Also fails if another check has just done that.
@@ -63,8 +100,10 @@ impl Volumes {
         let key = VolumeKey::of(volume);
         let Some(theirs) = self.title_at(peer, &key).await? else { return Ok(()) };
         let outdated = Error::Other(format!("node {peer} has newer files: see `embermesh volume recover`"));
+        let seals = self.mounter.seals.clone();
         self.edit(&key, move |volume, _| {
             if volume.title.is_outdated_by(&theirs) {
+                seals.get(&volume.id).inspect(|gate| gate.lose());
                 volume.set_title(volume.title.superseded())?;
             }
             if volume.title.role == Role::Primary { Ok(()) } else { Err(outdated) }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use embermesh_core::volume::seal::Mark;
 use embermesh_core::volume::{Duty, Objection, Replica, Role, Title};
 use embermesh_core::{NodeId, Time};
 use embermesh_proto::v1::volume_request::Step;
@@ -12,18 +14,31 @@ use embermesh_store::volumes::{Listing, Marker, PIECE_BYTES, StoredVolume};
 use super::capture::{Capture, Sink};
 use super::link::{CALL_TIMEOUT, Link};
 use super::{Error, VolumeKey, Volumes};
-use crate::volumes::mounter::Rest;
+use crate::volumes::mounter::{Rest, Writer};
+use crate::volumes::seals::Gate;
 
 /// A peer's disk is given time down to these speeds.
 const TIME_PER_MB: Duration = Duration::from_millis(200);
 const TIME_PER_FILE: Duration = Duration::from_millis(2);
 
-/// A copy that was made while the volume rested. It has all writes for as long as that rest lasts.
+/// The last copy of this epoch.
+#[derive(Clone)]
 pub(super) struct Copied {
     replica: Replica,
-    rest: Rest,
-    /// The last Unix time at which that was so, and the peer had the copy.
+    /// Of its files.
+    digest: Bytes,
+    /// If the volume rested when it was last compared, the copy has all writes for as long as that rest lasts.
+    rest: Option<Rest>,
+    /// The last Unix time at which it had all writes, and the peer had it.
     confirmed_ms: u64,
+}
+
+/// What was so before the files were compared with their copy.
+struct Look {
+    mark: Mark,
+    began_ms: u64,
+    writer: Writer,
+    rest: Option<Rest>,
 }
 
 impl Copied {
@@ -58,29 +73,71 @@ impl Volumes {
         let peers = self.copiers_of(known)?;
         let peer = self.tended(&key.id, |it| it.pace.choose(&peers));
         let peer = peer.ok_or_else(|| Error::Other("no live peer could run its service".to_owned()))?;
-        let confirmed_ms = self.context.wall_ms();
-        let rest = self.mounter.volume_rest(&key.id);
-        let last = self
-            .tended(&key.id, |it| it.copied.as_ref().filter(|it| Some(it.rest) == rest).map(|it| it.replica.clone()));
-        let replica = match last.filter(|last| last.node == *peer && known.title.copy.as_ref() == Some(last)) {
-            Some(last)
-                if self.link(peer, key.clone()).call(Step::HasCopy(last.as_of_ms), CALL_TIMEOUT).await.is_ok() =>
-            {
-                Some(last)
+        let gate = self.mounter.seals.gate_of(known);
+        let mut look = self.begin_look(&gate, &key.id);
+        if !self.confirm_copy(known, peer, &look).await {
+            let volume = self.open(&key).await.inspect_err(|_| self.index().note_change(&key.id))?;
+            if self.duty_of(&volume) != Some(Duty::Copy) {
+                self.index().note_change(&key.id);
+                return Ok(());
             }
-            _ => {
-                let volume = self.open(&key).await.inspect_err(|_| self.index().note_change(&key.id))?;
-                if self.duty_of(&volume) != Some(Duty::Copy) {
-                    self.index().note_change(&key.id);
-                    return Ok(());
-                }
-                self.copy(&volume, peer, false).await?;
-                self.open(&key).await?.title.copy
+            gate.unseal().await?;
+            look = self.begin_look(&gate, &key.id);
+            self.copy(&volume, peer, false).await?;
+            if !self.is_as_copied(&volume, look.writer).await {
+                gate.clone().note_write();
             }
+        }
+        let copied = self.tended(&key.id, |it| {
+            let copied = it.copied.as_mut()?;
+            copied.rest = look.rest;
+            copied.confirmed_ms = copied.confirmed_ms.max(look.began_ms);
+            Some(copied.clone())
+        });
+        let Some(Copied { replica, confirmed_ms, .. }) = copied else { return Ok(()) };
+        match look.writer {
+            Writer::Nobody | Writer::Server => gate.note_copy(look.mark),
+            Writer::Operation => gate.ask_for_look(),
+            // The loss that it may accept counts from the last look.
+            Writer::Worker if self.mounter.published_volume(known).is_some_and(|it| it.accepted_loss_ms.is_some()) => {
+                gate.ask_for_look();
+            }
+            Writer::Worker => {}
+        }
+        gate.nominate(&replica, confirmed_ms).await
+    }
+
+    /// The mark comes first: whoever takes the volume's turn afterwards outdates it.
+    fn begin_look(&self, gate: &Gate, id: &str) -> Look {
+        self.mounter.seals.notice_writes();
+        let mark = gate.begin_copy();
+        let began_ms = self.context.wall_ms();
+        Look { mark, began_ms, writer: self.mounter.volume_writer(id), rest: self.mounter.volume_rest(id) }
+    }
+
+    /// Whether that peer has a copy of the files as they are. A volume that has rested since the last look is not read.
+    async fn confirm_copy(self: &Arc<Self>, volume: &StoredVolume, peer: &NodeId, look: &Look) -> bool {
+        let last = self.tended(&volume.id, |it| it.copied.clone());
+        let last = last.filter(|last| last.replica.node == *peer && volume.title.copy.as_ref() == Some(&last.replica));
+        let Some(Copied { replica, rest, .. }) = last else { return false };
+        ((rest.is_some() && rest == look.rest) || self.is_as_copied(volume, look.writer).await)
+            && self.link(peer, VolumeKey::of(volume)).call(Step::HasCopy(replica.as_of_ms), CALL_TIMEOUT).await.is_ok()
+    }
+
+    /// From before this comparison on, the kernel tells of a program's writes.
+    async fn is_as_copied(&self, volume: &StoredVolume, writer: Writer) -> bool {
+        let Some(digest) = self.tended(&volume.id, |it| Some(it.copied.as_ref()?.digest.clone())) else { return false };
+        let watcher = if writer == Writer::Nobody { None } else { self.mounter.seals.watcher() };
+        let epoch = self.context.epoch().0;
+        let compare = move |volume: &StoredVolume| {
+            let last = volume.last_scan(epoch);
+            if let Some(Err(error)) = watcher.map(|watcher| watcher.watch(volume, &last)) {
+                tracing::debug!(volume = volume.id, %error, "not all folders of a volume are watched");
+            }
+            let same = if last.listing.digest() == digest { volume.confirm(&last)? } else { None };
+            Ok(same.inspect(|scan| volume.keep_scan(epoch, scan)).is_some())
         };
-        let copied = replica.zip(rest).map(|(replica, rest)| Copied { replica, rest, confirmed_ms });
-        self.tended(&key.id, |it| it.copied = copied);
-        Ok(())
+        self.on_disk(volume, compare).await.unwrap_or(false)
     }
 
     /// Returns the bytes of the pieces that it has sent.
@@ -135,6 +192,11 @@ impl Volumes {
         is_last: bool,
     ) -> Result<(), Error> {
         let key = VolumeKey::of(volume);
+        let gate = self.mounter.seals.gate_of(volume);
+        if is_last || !gate.is_held_by(&link.node) {
+            gate.dismiss_heir().await?;
+        }
+        self.tended(&key.id, |it| it.copied = None);
         let scanned_ms = capture.as_of_ms;
         // The title may have been given up during the copy.
         let offer = move |title: &Title| match title.role {
@@ -150,15 +212,24 @@ impl Volumes {
         // The peer also writes the pieces that it had at another place.
         let bytes = changes.files.iter().map(|file| file.changed.len() * PIECE_BYTES).sum::<usize>();
         let patience = CALL_TIMEOUT + TIME_PER_MB * (bytes >> 20) as u32 + TIME_PER_FILE * files;
-        let committed =
-            link.call(Step::Commit(CommitCopy { changes: Some(changes), digest, as_of_ms, is_last }), patience).await;
+        let commit = CommitCopy { changes: Some(changes), digest: digest.clone(), as_of_ms, is_last };
+        let committed = link.call(Step::Commit(commit), patience).await;
         if matches!(committed, Err(Error::Refused { .. })) {
             // A damaged piece may be one whose hash is wrong here.
             let volume = volume.clone();
             self.context.lifecycle().blocking().run(move || volume.forget_scan()).await.ok();
         }
         committed?;
-        let copy = Replica { node: link.node.clone(), as_of_ms };
-        self.retitle(&key, |title| Ok(title.copied(copy))).await.map(drop)
+        let replica = Replica { node: link.node.clone(), as_of_ms };
+        let copied =
+            Copied { replica: replica.clone(), digest: digest.clone().into(), rest: None, confirmed_ms: scanned_ms };
+        self.edit(&key, move |volume, _| {
+            volume.note_copied(&digest);
+            Ok(volume.set_title(volume.title.copied(replica))?)
+        })
+        .await?;
+        gate.note_holder(&link.node);
+        self.tended(&key.id, |it| it.copied = Some(copied));
+        Ok(())
     }
 }

@@ -128,10 +128,23 @@ impl StoredVolume {
 
     /// Only for replacing the files: a lost folder is left out.
     pub fn scan_remains(&self, last: &Scan, writers: Writers) -> io::Result<Scan> {
-        let began_ns = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64);
+        let began_ns = unix_ns();
         let mut scan = self.walk(last)?;
         self.hash(&mut scan, last, writers, began_ns)?;
         Ok(scan)
+    }
+
+    /// The same scan with fresh stamps, if no file has changed since. It hashes only those whose stamps can't tell.
+    pub fn confirm(&self, last: &Scan) -> io::Result<Option<Scan>> {
+        self.check_scannable()?;
+        let began_ns = unix_ns();
+        let mut scan = self.walk(last)?;
+        let is_same = |(path, stamp): (&Bytes, &Stamp)| last.stamps.get(path).is_some_and(|it| it.is_same(stamp));
+        if scan.stamps.len() != last.stamps.len() || !scan.stamps.iter().all(is_same) {
+            return Ok(None);
+        }
+        self.hash(&mut scan, last, Writers::Running, began_ns)?;
+        Ok(scan.agrees_with(last).then_some(scan))
     }
 
     /// Rises with each change of the files. It reads none of them.
@@ -344,6 +357,10 @@ fn read_padded(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         outcome => outcome?,
     }
     Ok(())
+}
+
+fn unix_ns() -> i64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64)
 }
 
 fn nanoseconds(seconds: i64, rest_ns: i64) -> i64 {

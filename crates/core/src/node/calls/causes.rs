@@ -21,7 +21,9 @@ const STARVED_SILENCE_US: Micros = 30 * SECOND;
 pub(in crate::node) fn hopeless(action: &Action, copies: Copies<'_>) -> Option<Refusal> {
     let lack = match forbidding_limit(action, copies.quotas) {
         Some((limit, most)) => Lack::Limit { limit, most },
-        None if copies.quotas.is_joining() || copies.hosts.belongs_here(&action.spec) => return None,
+        None if copies.quotas.is_joining() => return None,
+        None if copies.quotas.lacks_tenure(&action.spec) && !copies.hosts.has_majority() => Lack::Majority,
+        None if copies.hosts.belongs_here(&action.spec) => return None,
         None if copies.hosts.lacks_majority(&action.spec) => Lack::Majority,
         None => lack_of_nodes(action, copies)?,
     };

@@ -111,6 +111,7 @@ impl Node {
     }
 
     fn end_adoption(&mut self, number: u64, paused: bool) {
+        self.pool.change(number, |container| container.start.awaits_permit = false);
         self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
         let Some(name) = self.pool.get(number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });

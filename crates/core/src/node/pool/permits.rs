@@ -14,6 +14,7 @@ use crate::output::{IntentKind, Output};
 use crate::parts::claims::Claim;
 use crate::parts::effects::Effects;
 use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
+use crate::tenure::Status;
 use crate::time::{Micros, Time};
 
 /// A container that could give way to a limit.
@@ -78,6 +79,7 @@ impl Node {
                     self.give_way(victim, kind, order.least_idle_us);
                 }
                 Decision::Lapsed { namespace } => self.lapse(&namespace),
+                Decision::Yield { action } => self.yield_single(&action),
             }
         }
         if let Some(at) = self.quotas.next_deadline().filter(|at| self.quotas_at.is_none_or(|armed| *at < armed)) {
@@ -106,6 +108,7 @@ impl Node {
                     own().map(|c| c.amount_freed_by(IntentKind::Pause, self.now)).fold(claimed, Amount::plus);
             }
             holding.instances = action.spec.constraints.instances;
+            holding.is_single = action.spec.constraints.is_single();
         }
         self.quotas.hold(name, holding);
     }
@@ -121,6 +124,8 @@ impl Node {
             self.quotas.want(&name, need);
             if need.is_none() {
                 self.touch(&name);
+            } else if self.actions.get(&name).is_some_and(|action| self.quotas.lacks_tenure(&action.spec)) {
+                self.quotas.defer(&name);
             }
         }
         let offer = |resource, kind| {
@@ -190,6 +195,10 @@ impl Node {
             let Some(action) = self.actions.get(&name).filter(|action| self.quotas.is_limited(&action.spec)) else {
                 continue;
             };
+            // Its keeper has frozen it, and it may go on if no other node has started the service.
+            if action.spec.constraints.is_single() && *self.quotas.tenure() != Status::Needless {
+                continue;
+            }
             let paused_too = self.quotas.counts_containers(&action.spec);
             self.revoke_all(&name, |container| paused_too || container.state() != Lifecycle::Paused);
         }

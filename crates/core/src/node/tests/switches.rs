@@ -107,6 +107,7 @@ impl Unpermitted {
             allowances: [(Resource::Instances(service.name().into()), allowance)].into(),
             granted: Vec::from_iter(is_granted.then(|| service.name().into())),
             give_way: None,
+            is_complete: true,
         });
         let message = Message { namespace: service.namespace().into(), from: self.home.clone(), epoch: Epoch(1), body };
         self.rig.step(Input::QuotaReceived(Box::new(message)))

@@ -154,6 +154,9 @@ pub(crate) struct ServiceArgs {
     /// The most that the volume may hold [for a new one: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
     pub(crate) volume_size: Option<u64>,
+    /// If its node is lost, also fail over to a copy that lacks the writes of up to this time, such as 1m [for a new one: 0]
+    #[arg(long, value_name = "MS", value_parser = embermesh_types::quantity::milliseconds)]
+    pub(crate) accept_loss: Option<u64>,
     /// The server speaks any protocol on --port, as a database does. Its namespace reaches it at NAME.internal
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]

@@ -52,6 +52,10 @@ pub(super) fn wanted(args: &DeployArgs, given: ServiceArgs, before: &Value) -> R
         let without = || CommandError::Usage("--volume-size is for a service with a volume: add --volume".to_owned());
         volume.as_mut().ok_or_else(without)?.size_mb = size_mb;
     }
+    if let Some(loss_ms) = given.accept_loss {
+        let without = || CommandError::Usage("--accept-loss is for a service with a volume: add --volume".to_owned());
+        volume.as_mut().ok_or_else(without)?.accepted_loss_ms = Some(loss_ms).filter(|ms| *ms > 0);
+    }
     let release = given.release.unwrap_or(old.release);
     let service = Service {
         tcp: given.tcp.unwrap_or(old.tcp),

@@ -325,6 +325,7 @@ async fn status_as_table_and_json() {
         problems: Vec::new(),
         incidents: Vec::new(),
         missing_guards: Vec::new(),
+        majority_problems: Vec::new(),
         certificate_problems: Vec::new(),
         leave_failed: None,
         why_limits_are_charged: None,

@@ -94,7 +94,7 @@ pub(super) async fn fill(
 /// That which the service names, though no live node has a folder of it.
 async fn lost_volume(client: &Client, VolumeArgs { name, place }: &VolumeArgs) -> Option<VolumeView> {
     let mut service = service_of(client, &place.namespace, name).await.ok()?;
-    let Volume { place: named, size_mb, paths } =
+    let Volume { place: named, size_mb, paths, .. } =
         serde_json::from_value(service["exec"]["service"]["volume"].take()).ok()?;
     Some(VolumeView {
         place: named?,

@@ -56,6 +56,7 @@ impl Container {
             self.find_warden(engine).await;
         }
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
+        self.follow_lease(engine, id)?;
         self.find_meter(engine, id).await;
         self.connect(engine, id, spec).await?;
         let paused = leftover.found.paused;

@@ -94,7 +94,7 @@ impl Container {
                 outcome =
                     tokio::task::spawn_blocking(work).await.map_err(|error| EngineError::Refused(error.to_string()));
             }
-            if !pausing.wanted {
+            if !pausing.wanted && !self.lacks_lease() {
                 pausing.known = self.unpause(&engine, id).await.ok().map(|()| false);
             }
             outcome
@@ -181,6 +181,27 @@ impl Container {
         }
     }
 
+    /// Gives the keeper the container's lease, and from now on keeps the container paused while that is over.
+    pub(super) fn follow_lease(self: &Arc<Self>, engine: &Arc<Shared>, id: &str) -> Result<(), EngineError> {
+        let Some(lease) = self.lease.clone() else { return Ok(()) };
+        let holder = engine.holder.get().cloned().unwrap_or_default();
+        let refused = |error| EngineError::Refused(format!("its keeper gets no lease: {error}"));
+        holder.share_lease(id, Some(&lease)).map_err(refused)?;
+        let (container, engine, id) = (self.clone(), engine.clone(), id.to_owned());
+        tokio::spawn(async move {
+            container.gone.run_until_cancelled(lease.on_each_turn(|| reconcile_pause(&engine, &container))).await;
+            // One that is left to the next agent keeps its lease.
+            if container.removal.is_cancelled() || container.has_ended() {
+                holder.share_lease(&id, None).ok();
+            }
+        });
+        Ok(())
+    }
+
+    fn lacks_lease(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| !lease.is_valid())
+    }
+
     pub(in super::super) fn wants_pause(&self) -> bool {
         self.wants_pause.load(Ordering::Acquire)
     }
@@ -245,13 +266,13 @@ pub(in super::super) async fn reconcile_pause(engine: &Arc<Shared>, container: &
     if state.running != Some(true) {
         return container.exited(engine, state.exit_code);
     }
-    let pause = pausing.wanted;
+    let pause = pausing.wanted || container.lacks_lease();
     if state.paused == Some(pause) || container.removal.is_cancelled() {
         pausing.known = state.paused;
         return container.check_charge(engine);
     }
-    // The mismatch is this agent's own after a deferred pause or a call with an unknown outcome.
-    let own = pausing.known.is_none() || (pause && pausing.known != Some(true));
+    // The mismatch is this agent's own after a deferred pause or a call with an unknown outcome, or else its keeper's.
+    let own = container.lease.is_some() || pausing.known.is_none() || (pause && pausing.known != Some(true));
     if !own {
         if !container.may_correct() {
             return container

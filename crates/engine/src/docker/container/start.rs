@@ -102,6 +102,7 @@ async fn create_and_start(
     };
     let id = id.map_err(|failure| with_likely_cause(failure, container, &image))?;
     let id = container.docker_id.get_or_init(|| id).clone();
+    container.follow_lease(engine, &id)?;
     if container.is_one_off {
         return Ok(());
     }

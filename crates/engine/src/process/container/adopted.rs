@@ -44,6 +44,7 @@ pub(super) fn first_record(
         socket: tether::socket_of(engine.roots.usual(), supervisor),
         max_absence: engine.config.max_absence,
         server: None,
+        takes_leases: true,
         roles,
     })
 }
@@ -86,6 +87,9 @@ pub(super) async fn take_over(
         link_volume(&shared, &planned)
     });
     process.volume_link = controlled.await.map_err(|error| format!("the adoption was cancelled: {error}"))??;
+    if record.takes_leases {
+        process.share_lease(spec)?;
+    }
     container.is_unchecked.store(container.server.is_none(), Ordering::Relaxed);
     container.initialised.notify_one();
     Ok(Box::new(Record { id: spec.id.to_string(), max_absence: engine.config.max_absence, ..record }))

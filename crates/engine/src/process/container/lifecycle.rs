@@ -96,6 +96,7 @@ async fn start(
     });
     let (launched, network) = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     let process = process.insert(launched);
+    process.share_lease(spec)?;
     follow_output(container, process)?;
     ready(container, process, network).await?;
     container.take_control(engine, spec, process.pid);

@@ -58,6 +58,7 @@ async fn wakes(bench: &Bench, within: Duration, event: impl Future<Output = ()>)
 /// It has a network of its own if the host gives one, and then reaches the host's localhost through the relay.
 async fn start_server(bench: &Bench) {
     let service = ServiceSpec {
+        lease: None,
         settings: Arc::new(Service { run: Some("serve".to_owned()), ..Service::default() }),
         visitor: Default::default(),
         env: Vec::new(),

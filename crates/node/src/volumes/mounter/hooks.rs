@@ -55,6 +55,13 @@ impl VolumeHooks for Hooks {
     }
 
     async fn before_stop<'a>(&'a self, container: u64) -> Option<BoxFuture<'a, ()>> {
+        // A program may save what it has acknowledged only now, as Redis does. A frozen one is killed, and saves nothing.
+        let runs = self.mounter.table.get(container).is_some_and(|local| !local.lacks_lease());
+        if let Some(gate) =
+            self.mounter.mounts.id_of(container).and_then(|id| self.mounter.seals.get(&id)).filter(|_| runs)
+        {
+            gate.unseal().await.ok();
+        }
         self.seeder.take_last_copy(container).await
     }
 

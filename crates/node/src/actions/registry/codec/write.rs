@@ -198,7 +198,7 @@ fn service(
     given.map_or(Ok(None), |_| Err(RegistryError::BadService(format!("its kind is {kind}: give the kind `service`"))))
 }
 
-/// No change but a deletion parts a service from its volume, not even a rollback. Only the size may change.
+/// No change but a deletion parts a service from its volume, not even a rollback. Only its size and the loss that it accepts may change.
 fn keep_volume(entry: &mut StoredEntry, asked: Option<Volume>, present: Option<Volume>) -> Result<(), RegistryError> {
     let mut service: Service = field(entry, SERVICE).unwrap_or_default();
     if let Some(mut present) = present.filter(|volume| volume.place.is_some()) {
@@ -212,6 +212,7 @@ fn keep_volume(entry: &mut StoredEntry, asked: Option<Volume>, present: Option<V
                 ));
             }
             present.size_mb = asked.size_mb;
+            present.accepted_loss_ms = asked.accepted_loss_ms;
         }
         service.volume = Some(present);
         set_field(entry, SERVICE, &service);
