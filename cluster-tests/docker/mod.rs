@@ -17,6 +17,7 @@ mod restarts;
 mod reuse;
 mod services;
 mod settling;
+mod singles;
 mod stock;
 mod unprivileged;
 mod uploads;

@@ -8,6 +8,7 @@ mod databases;
 mod deploying;
 mod down;
 pub(crate) mod exec;
+mod failover;
 mod growth;
 mod healing;
 mod ingress;
