@@ -1,6 +1,7 @@
 //! `embermesh demo`: starts a mesh of real agents on this machine and demonstrates its guarantees.
 
 pub(crate) mod echo;
+mod failover;
 mod figures;
 mod live;
 mod offer;
@@ -124,6 +125,8 @@ async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progr
     if !mesh.docker {
         let step = progress.begin("offer", "a full node, and an empty one that joins it");
         step.end(&offer::show(figures).await.context("step `offer`")?);
+        let step = progress.begin("failover", "SIGKILL for a node that has a server's volume");
+        step.end(&failover::show().await.context("step `failover`")?);
     }
     let step = progress.begin("recovery", "SIGKILL for a node that holds slots");
     step.end(&steps::recovery(mesh, figures).await.context("step `recovery`")?);

@@ -51,7 +51,7 @@ async fn play(mesh: &mut LocalMesh, figures: &mut Figures) -> anyhow::Result<Str
     ))
 }
 
-async fn soon<T>(failure: &str, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
+pub(super) async fn soon<T>(failure: &str, look: impl AsyncFn() -> Option<T>) -> anyhow::Result<T> {
     let began = Instant::now();
     loop {
         if let Some(found) = look().await {
