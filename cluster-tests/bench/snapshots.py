@@ -23,7 +23,7 @@ from statistics import median
 from agent import free_port
 from bundles import MB, NEAR, Host, Node, far_host, node, until
 from tables import print_table
-from volumes import APP, TIMES, cause_copy, command, get, grow, longest_wait_ms
+from volumes import APP, TIMES, await_copy, command, get, grow, longest_wait_ms
 
 FILES_PER_FOLDER = 250
 INSERTS_APART = "/100/1"
@@ -108,7 +108,7 @@ def waits_with(program: str, far: Host, count: int) -> tuple[float, float]:
         copies = []
         for _ in range(1 + TIMES):
             get(port, "/count")
-            copies.append(longest_wait_ms(port, cause_copy(first)))
+            copies.append(longest_wait_ms(port, lambda: await_copy(first, after_s=1)))
         save = [program, "volume", "save", "notes", "-", "--api", first.api]
         saves = [
             longest_wait_ms(port, lambda: subprocess.check_call(save, stdout=subprocess.DEVNULL)) for _ in range(TIMES)

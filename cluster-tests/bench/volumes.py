@@ -45,17 +45,16 @@ def command(at: Node, *words: str) -> Any:
     return json.loads(subprocess.check_output(line, stderr=subprocess.DEVNULL))
 
 
-def cause_copy(at: Node) -> Callable[[], None]:
-    """Pauses the service, and returns the wait for the copy. That begins seconds later, so it meets the next writes."""
-    began_ms = time.time() * 1000
-    command(at, "pause", "--force", command(at, "containers")["containers"][0]["container_id"])
+def await_copy(at: Node, after_s: float = 0) -> None:
+    """Returns when the copy has all that is written within that time."""
+    until_ms = (time.time() + after_s) * 1000
 
     def is_copied() -> bool:
         time.sleep(0.5)
         (volume,) = json.loads(at.ask("GET", "/mesh/v1/namespaces/guest/volumes"))["volumes"]
-        return bool(volume.get("copy", {}).get("as_of_ms", 0) > began_ms)
+        return bool(volume.get("copy", {}).get("as_of_ms", 0) > until_ms)
 
-    return lambda: until("the peer has a copy", is_copied)
+    until("the peer has a copy", is_copied)
 
 
 def sent_bytes() -> int:
@@ -91,17 +90,19 @@ def measure(program: str, far: Host, folder: Path, journal: str, size_mb: int) -
         command(first, "deploy", str(folder), "--name=notes", f"--run={run}", "--volume")
         grow(port, size_mb)
         figures["commits a second, in the volume; in a plain folder"] = write_rates(port, journal, size_mb)
+        figures["longest wait without an event"] = spread(
+            [longest_wait_ms(port, lambda: time.sleep(5)) for _ in range(TIMES)]
+        )
         with node(program, far, f"--join={first.mesh}") as second:
-            cause_copy(first)()
+            await_copy(first)
+            before = sent_bytes()
             get(port, "/100/1")
             get(port, "/count")
-            before = sent_bytes()
-            cause_copy(first)()
+            await_copy(first)
             figures["sent after 100 inserts, in % of the file"] = f"{100 * (sent_bytes() - before) / size_mb / MB:.2f}"
-            figures["longest wait without an event"] = spread(
-                [longest_wait_ms(port, lambda: time.sleep(5)) for _ in range(TIMES)]
+            figures["during a copy"] = spread(
+                [longest_wait_ms(port, lambda: await_copy(first, after_s=1)) for _ in range(TIMES)]
             )
-            figures["during a copy"] = spread([longest_wait_ms(port, cause_copy(first)) for _ in range(TIMES)])
             restarts = [
                 longest_wait_ms(port, lambda: command(first, "action", "restart", "notes")) for _ in range(TIMES)
             ]
