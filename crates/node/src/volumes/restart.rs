@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::link::CALL_TIMEOUT;
 use super::{Error, VolumeKey, Volumes};
+use crate::peers::protocol::Feature;
 
 /// A silent peer must not keep the service down.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -73,8 +74,10 @@ impl Volumes {
         };
         let holders = BTreeSet::from_iter(held.iter().filter_map(|it| Some(it.0.title.copy.as_ref()?.node.clone())));
         let stamp = self.tenures.next_stamp();
+        // Like tenures, this wait begins once all members are upgraded, so an upgrade stops no service.
+        let awaits_holders = !has_just_served && self.membership.check_all_know(Feature::Tenures).is_ok();
         self.tenures.change(|tenure, _| {
-            if !tenure.is_needed() && !has_just_served {
+            if !tenure.is_needed() && awaits_holders {
                 holders.iter().for_each(|holder| tenure.contest(holder, stamp));
             }
         });
