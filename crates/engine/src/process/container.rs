@@ -32,9 +32,6 @@ use crate::service::server::{HardStop, Server};
 use crate::service::timeouts;
 use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
 
-/// Timeout of `remove`: that for killing its processes, plus time to delete the folder.
-const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
-
 pub(super) struct Container {
     id: Arc<str>,
     pub(super) folder: Folder,
@@ -281,7 +278,7 @@ impl Container {
     }
 
     /// Requests removal and waits until it is complete.
-    pub(super) async fn remove(&self) -> Result<(), EngineError> {
+    pub(super) async fn remove(&self, patience: Duration) -> Result<(), EngineError> {
         let mut cleanup_result = self.cleanup_result.subscribe();
         if self
             .cleanup_result
@@ -290,11 +287,11 @@ impl Container {
             self.retry_removal.notify_one();
         }
         self.removal.cancel();
-        match timeout(REMOVE_DEADLINE, cleanup_result.wait_for(Option::is_some)).await {
+        match timeout(patience, cleanup_result.wait_for(Option::is_some)).await {
             Ok(Ok(outcome)) => outcome.clone().unwrap_or(Ok(())).map_err(EngineError::Indeterminate),
             Ok(Err(_)) => Ok(()),
             Err(_) => Err(EngineError::Indeterminate(format!(
-                "container {} has not ended within {REMOVE_DEADLINE:?}; ask again",
+                "container {} has not ended within {patience:?}; ask again",
                 self.id
             ))),
         }

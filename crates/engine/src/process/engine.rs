@@ -48,6 +48,11 @@ use crate::{
     ProcessorTimes, Reply, Runtime, Services, Sleep, start_pages,
 };
 
+/// The time for killing a container's processes, and for deleting its folder. The caller may then ask again.
+const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
+/// Nobody asks again after a shutdown, and a busy disk needs 20 s to delete a few thousand folders.
+const LAST_REMOVE_DEADLINE: Duration = Duration::from_secs(45);
+
 /// Runs containers as processes of this host.
 #[derive(Debug)]
 pub struct ProcessEngine {
@@ -249,8 +254,8 @@ impl ProcessEngine {
         self.stops.spawn(leftover.stop());
     }
 
-    async fn remove_all(&self, containers: &[Arc<Container>]) {
-        for outcome in join_all(containers.iter().map(|container| container.remove())).await {
+    async fn remove_all(&self, containers: &[Arc<Container>], patience: Duration) {
+        for outcome in join_all(containers.iter().map(|container| container.remove(patience))).await {
             if let Err(error) = outcome {
                 tracing::error!(%error, "a container outlives the engine");
             }
@@ -324,7 +329,7 @@ impl Engine for ProcessEngine {
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
         match self.shared.table.get(id) {
-            Ok(container) => container.remove().await,
+            Ok(container) => container.remove(REMOVE_DEADLINE).await,
             Err(_) => Ok(()),
         }
     }
@@ -337,7 +342,7 @@ impl Engine for ProcessEngine {
         let containers = self.shared.table.close();
         std::mem::take(&mut *self.leftovers.lock()).into_iter().for_each(|leftover| self.stop_leftover(leftover));
         join_all(containers.iter().map(|container| container.stop(true))).await;
-        self.remove_all(&containers).await;
+        self.remove_all(&containers, LAST_REMOVE_DEADLINE).await;
         self.stops.close();
         self.stops.wait().await;
         self.shared.cgroups.iter().for_each(Cgroups::close);
@@ -388,7 +393,7 @@ impl Adoption for ProcessEngine {
 
     async fn hand_over(&self, _idle: &[String], _with_services: bool) {
         self.shared.hands_over.store(true, Ordering::Release);
-        self.remove_all(&self.shared.table.close()).await;
+        self.remove_all(&self.shared.table.close(), REMOVE_DEADLINE).await;
     }
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
