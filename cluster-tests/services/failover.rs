@@ -67,6 +67,13 @@ impl Site {
         soon("another program runs", || self.beats().pop().filter(|last| last != program))
     }
 
+    /// The first node has been replaced by that program.
+    #[track_caller]
+    fn expect_only(&self, program: &str) {
+        until("the frozen one has gone", || self.mesh[1].containers().is_empty());
+        assert_eq!(self.await_beats(BEATS_A_SECOND), program);
+    }
+
     fn volumes_at(&self, node: usize) -> Vec<Value> {
         self.mesh[node].get("/mesh/v1/namespaces/guest/volumes").expect(200)["volumes"].as_array().unwrap().clone()
     }
@@ -140,6 +147,52 @@ fn a_killed_agent_that_returns_thaws_nothing_and_sets_no_files_aside_that_its_he
 
 #[test]
 #[ignore = "needs Python"]
+fn a_node_that_boots_cut_off_from_an_old_disk_serves_nothing_of_it_when_it_meets_a_majority() {
+    let mut site = Site::beating(trio(), "--volume");
+    assert_eq!(site.about(1, "/count"), 1);
+    let holder = site.await_complete_copy(1);
+    let first = site.await_beats(1);
+    site.cut_power(1);
+    let folder = site.mesh[1].data_dir().to_owned();
+    site.user.types(0, &format!("cp -aT {folder:?} snapshot"));
+    site.await_successor_of(&first);
+    assert_eq!(site.about(holder, "/count"), 2);
+    site.rejoin_first();
+    let votes = site.mesh[5 - holder].data_dir().join("votes");
+    until("no voter tells of the takeover", || !fs::read_to_string(&votes).unwrap().contains("n1"));
+
+    site.mesh.agent(1).stop();
+    site.user.types(0, &format!("rm -r {folder:?} && cp -a snapshot {folder:?}"));
+    (2..=3).for_each(|peer| site.mesh[peer].signal(Signal::SIGSTOP));
+    site.rejoin_first();
+    assert_eq!(site.try_count(1, 8), None);
+    (2..=3).for_each(|peer| site.mesh[peer].signal(Signal::SIGCONT));
+    assert_eq!(soon("it serves the heir's files", || site.try_count(1, 10)), 3);
+    site.await_beats(1);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_node_that_was_cut_off_is_not_thawed_although_its_heir_has_no_folder_any_more() {
+    let site = Site::beating(trio(), "--volume");
+    let holder = site.await_complete_copy(1);
+    let first = site.await_beats(1);
+    site.isolate(1);
+    site.await_successor_of(&first);
+    assert_eq!(site.about(holder, "/count"), 1);
+    site.run_at(5 - holder, "embermesh volume move web");
+    let third = site.await_beats(BEATS_A_SECOND);
+    // Otherwise it would soon get a copy again.
+    site.run_at(holder, "embermesh drain");
+    fs::remove_dir_all(site.mesh[holder].data_dir().join("volumes")).unwrap();
+
+    heal(&site.mesh);
+    site.expect_only(&third);
+    assert_eq!(soon("it serves the newest files", || site.try_count(1, 10)), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_write_that_follows_the_loss_of_the_holder_is_answered_and_keeps_that_copy_from_a_takeover() {
     let mut site = Site::beating(trio(), "--volume");
     let holder = site.await_complete_copy(1);
@@ -194,8 +247,7 @@ fn a_single_worker_that_is_cut_off_is_frozen_before_another_starts_and_never_tha
     site.isolate(1);
     let second = site.await_successor_of(&first);
     heal(&site.mesh);
-    until("the frozen one has gone", || site.mesh[1].containers().is_empty());
-    assert_eq!(site.await_beats(BEATS_A_SECOND), second);
+    site.expect_only(&second);
 }
 
 #[test]
@@ -207,8 +259,7 @@ fn the_keeper_freezes_a_single_worker_whose_agent_is_stopped() {
     let second = site.await_successor_of(&first);
     site.await_beats(BEATS_A_SECOND);
     site.mesh[1].signal(Signal::SIGCONT);
-    until("the frozen one has gone", || site.mesh[1].containers().is_empty());
-    assert_eq!(site.await_beats(BEATS_A_SECOND), second);
+    site.expect_only(&second);
 }
 
 #[test]

@@ -297,6 +297,10 @@ pub enum Fact {
     VolumeTaken {
         giver: NodeId,
     },
+    /// The holder has heard that its copy of a volume is complete.
+    VolumeSealed {
+        holder: NodeId,
+    },
     /// The run is a stream from now on.
     RunStreams {
         container: u64,

@@ -142,6 +142,12 @@ pub enum Mutation {
     OldSealOutlastsRestart,
     /// A holder takes a volume on a seal that its primary has voided.
     VoidSealCounts,
+    /// An heir whose folder has gone tells the former primary that it has not taken the volume.
+    HeirForgetsTakeover,
+    /// A node that has booted serves its volumes before it has asked where their services are.
+    RestoredDiskTrusted,
+    /// A keeper lets its single service run for good.
+    KeeperLeaseNeverEnds,
 }
 
 impl Mutation {
@@ -187,7 +193,7 @@ impl Mutation {
         [Mutation::GiverStillStarts, Mutation::TakesEmptyFolder, Mutation::GivesStaleCopy];
 
     /// Those in [`crate::tenure`] and in the seals of volumes, which the model of a failover sees.
-    pub const FAILOVER: [Mutation; 7] = [
+    pub const FAILOVER: [Mutation; 9] = [
         Mutation::VotesDuringPromise,
         Mutation::TakeoverUnheard,
         Mutation::FarewellForgotten,
@@ -195,7 +201,12 @@ impl Mutation {
         Mutation::SealsChangedFiles,
         Mutation::OldSealOutlastsRestart,
         Mutation::VoidSealCounts,
+        Mutation::HeirForgetsTakeover,
+        Mutation::RestoredDiskTrusted,
     ];
+
+    /// Those in the leases of keepers, which a chaos run sees.
+    pub const KEEPER: [Mutation; 1] = [Mutation::KeeperLeaseNeverEnds];
 
     /// Those in the mount of a volume, which the simulator sees.
     pub const MOUNT: [Mutation; 1] = [Mutation::MakesMissingFolder];
@@ -264,6 +275,7 @@ mod switch {
             &Mutation::SCHEDULE,
             &Mutation::VOLUME,
             &Mutation::FAILOVER,
+            &Mutation::KEEPER,
             &Mutation::MOUNT,
             &Mutation::QUOTA,
             &Mutation::FITNESS,

@@ -39,6 +39,7 @@ pub struct Tenure {
     timing: Timing,
     now: Time,
     is_needed: bool,
+    is_disk_in_doubt: bool,
     /// The other members, and whether each is live.
     peers: BTreeMap<NodeId, bool>,
     promises: BTreeMap<NodeId, Promised>,
@@ -124,6 +125,7 @@ impl Tenure {
             timing,
             now,
             is_needed: true,
+            is_disk_in_doubt: false,
             peers: BTreeMap::new(),
             promises,
             valid_until: Time::default(),
@@ -143,7 +145,6 @@ impl Tenure {
     pub fn tick(&mut self, now: Time, peers: BTreeMap<NodeId, bool>, all_vote: bool) {
         self.advance(now);
         self.is_needed = all_vote && peers.len() + 1 >= FEWEST_MEMBERS;
-        let live = 1 + peers.values().filter(|is_live| **is_live).count();
         self.peers = peers;
         let peers = &self.peers;
         self.promises.retain(|voter, _| peers.contains_key(voter));
@@ -152,7 +153,7 @@ impl Tenure {
         self.absent.retain(|peer| peers.get(peer) == Some(&false));
         self.voter.follow(&self.own, peers, self.now + self.timing.kept_us);
         // The silence of others says nothing to a node that is cut off. So the restart of a switch moves no service.
-        if !self.is_needed || !self.is_majority(live) {
+        if !self.is_needed || !self.sees_majority() {
             self.voter.extend_all(self.now + self.timing.kept_us);
         }
         if !self.is_needed {
@@ -175,7 +176,28 @@ impl Tenure {
     }
 
     pub fn valid_until(&self) -> Option<Time> {
-        (self.now < self.valid_until).then_some(self.valid_until)
+        let is_withheld = self.is_needed && self.is_disk_in_doubt && !on(Mutation::RestoredDiskTrusted);
+        (self.now < self.valid_until && !is_withheld).then_some(self.valid_until)
+    }
+
+    /// This node has booted with volumes. Its disk may have been restored to a time before a failover that no voter tells of
+    /// any more, so it has no tenure until [`Tenure::on_places`].
+    pub fn doubt_disk(&mut self) {
+        self.is_disk_in_doubt = true;
+    }
+
+    pub fn is_disk_in_doubt(&self) -> bool {
+        self.is_disk_in_doubt
+    }
+
+    /// So many peers have said where the services of this node's volumes are.
+    pub fn on_places(&mut self, peers: usize) {
+        self.is_disk_in_doubt &= !self.is_majority(1 + peers);
+    }
+
+    /// Whether the live members are a majority.
+    pub fn sees_majority(&self) -> bool {
+        self.is_majority(1 + self.voters().count())
     }
 
     /// The live members, which get each message.

@@ -389,7 +389,8 @@ impl Actions {
         self.registry().get_as(namespace, name)
     }
 
-    pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) {
+    /// Returns how many have answered.
+    pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) -> usize {
         if self.context.lifecycle().uptime() < FIRST_PEER && !self.membership.mesh_wait_is_over() {
             timeout(FIRST_PEER.saturating_sub(self.context.lifecycle().uptime()), self.membership.wait_for_mesh())
                 .await
@@ -400,7 +401,10 @@ impl Actions {
             async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }
         };
         let answers = join_all(self.membership.peers().live().into_iter().map(ask)).await;
-        self.merge_entries(answers.into_iter().flatten().collect()).await;
+        let entries = Vec::from_iter(answers.into_iter().flatten());
+        let answered = entries.len();
+        self.merge_entries(entries).await;
+        answered
     }
 
     /// Returns the action, after trying to fetch it from `from` if the local entry is missing or older than `revision`.

@@ -2,20 +2,20 @@
 //! make all decisions.
 //!
 //! Links break in either direction, and messages are lost, late or repeated. Agents crash, stop with a farewell, or are stopped by
-//! a signal while their program runs on. Copies go to other holders, and the volume moves. What a node takes for live follows
-//! its links late, or not at all.
+//! a signal while their program runs on. Copies go to other holders, the volume moves, and old folders are deleted. A host boots
+//! from an old snapshot of its disk. What a node takes for live follows its links late, or not at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_core::tenure::{Ballot, Ledger, Promise, Renewal, Stamp, Status, Takeover, Tenure, Timing};
 use embermesh_core::time::MS;
 use embermesh_core::volume::seal::{Kind, Mark, Nomination, Seal, Standby};
-use embermesh_core::volume::{Replica, Role, Term, Title};
+use embermesh_core::volume::{Duty, Replica, Role, Term, Title};
 use embermesh_core::{Config, Epoch, Micros, NodeId, Time};
 use embermesh_host::rng::Rng;
 
 const STEP_US: Micros = 250 * MS;
-const STEPS: u64 = 1_200;
+const STEPS: u64 = 1_600;
 /// A call that has no answer after so many steps has timed out.
 const CALL_STEPS: u64 = 10;
 
@@ -38,15 +38,34 @@ struct World {
     in_flight: Vec<Envelope>,
     acknowledged: Files,
     failovers: u64,
+    /// The one of the last copy. It may arrive again at any time.
+    nomination: Option<Envelope>,
+    odds: Odds,
     rng: Rng,
 }
 
-/// What outlasts an agent.
-#[derive(Default)]
-struct Host {
+/// Each happens at one of so many chances. A seed draws them, since some bugs need a slow world and others a restless one.
+struct Odds {
+    write: usize,
+    copy: usize,
+    new_holder: usize,
+    gift: usize,
+    healing: usize,
+}
+
+#[derive(Clone)]
+struct Disk {
     title: Option<Title>,
     files: Files,
     ledger: Ledger,
+    /// The term that the service names.
+    published: Term,
+}
+
+/// What outlasts an agent.
+struct Host {
+    disk: Disk,
+    snapshot: Option<Disk>,
     epoch: u64,
     /// The keeper lets the program run until then.
     runs_until: Time,
@@ -107,8 +126,16 @@ pub fn check(seeds: std::ops::Range<u64>) -> Report {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut hosts = Vec::from_iter((0..[3, 3, 3, 4, 5][seed as usize % 5]).map(|_| Host::default()));
-        hosts[0].title = Some(Title::of_new_volume(&id(0)));
+        let first = Title::of_new_volume(&id(0));
+        let host = |node| {
+            let (files, ledger, snapshot, epoch, runs_until, agent) = Default::default();
+            let disk = Disk { title: (node == 0).then(|| first.clone()), files, ledger, published: first.term.clone() };
+            Host { disk, snapshot, epoch, runs_until, agent }
+        };
+        let hosts = Vec::from_iter((0..[3, 3, 3, 4, 5][seed as usize % 5]).map(host));
+        let mut rng = Rng::new(seed);
+        let [write, copy, new_holder, gift, healing] =
+            [[24, 200], [3, 30], [3, 12], [4, 40], [1, 4]].map(|either: [usize; 2]| either[rng.below(2)]);
         let mut world = Self {
             now: Time::default() + STEP_US,
             timing: Timing::of(&Config::default()),
@@ -117,7 +144,9 @@ impl World {
             in_flight: Vec::new(),
             acknowledged: Files::new(),
             failovers: 0,
-            rng: Rng::new(seed),
+            nomination: None,
+            odds: Odds { write, copy, new_holder, gift, healing },
+            rng,
         };
         (0..world.hosts.len()).for_each(|node| world.boot(node));
         world
@@ -128,6 +157,7 @@ impl World {
         self.injure();
         for node in 0..self.hosts.len() {
             if self.is_active(node) {
+                self.tend(node);
                 self.keep_tenure(node);
                 self.serve(node);
                 self.stand_by(node);
@@ -142,20 +172,21 @@ impl World {
         let running = Vec::from_iter(self.hosts.iter().filter(|host| self.now < host.runs_until));
         match running[..] {
             [_, _, ..] => Err("V1_one_writer"),
-            [host] if !host.files.is_superset(&self.acknowledged) => Err("V2_no_acknowledged_write_lost"),
+            [host] if !host.disk.files.is_superset(&self.acknowledged) => Err("V2_no_acknowledged_write_lost"),
             _ => Ok(()),
         }
     }
 
     fn injure(&mut self) {
-        let node = self.any_node();
+        let primary = self.hosts.iter().position(|host| self.now < host.runs_until).filter(|_| self.rng.below(2) == 0);
+        let node = primary.unwrap_or_else(|| self.any_node());
         let other = self.any_node();
         let links = (0..self.hosts.len()).flat_map(|peer| [(node, peer), (peer, node)]);
         match self.rng.below(500) {
             0..3 => self.cut.extend(links),
             3..6 => self.cut.extend([(node, other), (other, node)]),
             6..8 => self.cut.extend([(node, other)]),
-            8..14 => self.cut.clear(),
+            8..14 if self.rng.below(self.odds.healing) == 0 => self.cut.clear(),
             14..17 => self.end_agent(node),
             17..20 if self.is_active(node) => self.say_farewell(node),
             20..22 => self.hosts[node].agent.iter_mut().for_each(|agent| agent.is_stopped = true),
@@ -167,14 +198,45 @@ impl World {
                 Some(agent) => agent.is_stopped = false,
                 None => self.boot(node),
             },
+            50..55 if self.is_active(node) && self.hosts[node].snapshot.is_none() => {
+                self.hosts[node].snapshot = Some(self.hosts[node].disk.clone());
+            }
+            55..80 if self.may_restore(node) => {
+                self.end_agent(node);
+                let host = &mut self.hosts[node];
+                host.disk = host.snapshot.take().unwrap_or(host.disk.clone());
+                self.cut.extend(links.filter(|(from, to)| [*from, *to].contains(&other)));
+                self.boot(node);
+            }
+            80..130 => self.in_flight.extend(self.nomination.clone().map(|it| Envelope { asked_at: self.now, ..it })),
             _ => {}
         }
+    }
+
+    /// A restored disk has lost votes and writes. So no node may rest on those: the mesh has settled, and the snapshot is of a
+    /// time before the present primary's.
+    fn may_restore(&self, node: usize) -> bool {
+        let Host { disk, snapshot, .. } = &self.hosts[node];
+        let has_settled = |(peer, Host { disk: theirs, .. }): (usize, &Host)| {
+            let is_in_force = |title: &Title| (title.role == Role::Primary) == (peer == number(&disk.published.node));
+            self.is_active(peer)
+                && theirs.published == disk.published
+                && theirs.title.as_ref().is_none_or(|title| title.term <= disk.published && is_in_force(title))
+                && theirs.ledger.bonds.is_empty()
+                && theirs.ledger.votes.values().all(BTreeMap::is_empty)
+        };
+        disk.published.node != id(node)
+            && snapshot.as_ref().is_some_and(|it| it.title.as_ref().is_none_or(|title| title.term < disk.published))
+            && self.hosts.iter().enumerate().all(has_settled)
     }
 
     fn boot(&mut self, node: usize) {
         let host = &mut self.hosts[node];
         host.epoch += 1;
-        let tenure = Tenure::new(id(node), Epoch(host.epoch), self.timing, host.ledger.clone(), self.now);
+        let mut tenure = Tenure::new(id(node), Epoch(host.epoch), self.timing, host.disk.ledger.clone(), self.now);
+        if host.disk.title.as_ref().is_some_and(|title| title.role == Role::Primary) {
+            tenure.doubt_disk();
+        }
         let (is_stopped, silent, held, absent, seal, answers, copy, heir, election) = Default::default();
         host.agent = Some(Agent { tenure, is_stopped, silent, held, absent, seal, answers, copy, heir, election });
         self.save(node);
@@ -191,7 +253,7 @@ impl World {
         let now = self.now;
         let restarts = self.rng.below(2) == 0;
         let farewell = self.agent(node).tenure.leave(restarts);
-        for peer in 0..self.hosts.len() {
+        for peer in Vec::from_iter(self.agent(node).tenure.ledger().bonds.iter().map(number)) {
             if self.reaches(node, peer)
                 && !self.agent(peer).tenure.on_farewell(now, &farewell)
                 && self.reaches(peer, node)
@@ -225,6 +287,46 @@ impl World {
         agent.tenure.tick(now, peers, true);
     }
 
+    /// Gossip of the service is slow, and so are the duties of a folder.
+    fn tend(&mut self, node: usize) {
+        let peer = self.any_node();
+        if self.rng.below(20) == 0 && self.reaches(peer, node) {
+            self.look_up(node, peer);
+        }
+        if self.rng.below(4) > 0 {
+            return;
+        }
+        if self.agent(node).tenure.is_disk_in_doubt() {
+            let answers = |peer: &usize| self.reaches(node, *peer) && self.reaches(*peer, node);
+            let peers = Vec::from_iter((0..self.hosts.len()).filter(answers));
+            peers.iter().for_each(|peer| self.look_up(node, *peer));
+            self.agent(node).tenure.on_places(peers.len());
+        }
+        let Disk { title: Some(title), published, .. } = self.hosts[node].disk.clone() else { return };
+        let at_primary = &self.hosts[number(&published.node)].disk.title;
+        match title.duty(&id(node), Some(&published)) {
+            Some(Duty::Publish) => self.hosts[node].disk.published = title.term,
+            Some(Duty::SetAside) => self.drop_folder(node),
+            Some(Duty::AskIfSpare) if at_primary.as_ref().is_some_and(|it| title.is_spare(&id(node), it)) => {
+                self.drop_folder(node);
+            }
+            _ => {}
+        }
+    }
+
+    fn look_up(&mut self, node: usize, peer: usize) {
+        let theirs = self.hosts[peer].disk.published.clone();
+        let own = &mut self.hosts[node].disk.published;
+        *own = theirs.max(own.clone());
+    }
+
+    fn drop_folder(&mut self, node: usize) {
+        let agent = self.agent(node);
+        (agent.seal, agent.answers, agent.copy, agent.heir) = Default::default();
+        self.hosts[node].disk.title = None;
+        self.hosts[node].runs_until = Time::default();
+    }
+
     fn keep_tenure(&mut self, node: usize) {
         if self.rng.below(3) == 0 {
             self.tick(node);
@@ -240,11 +342,11 @@ impl World {
         let host = &mut self.hosts[node];
         let Some(agent) = &host.agent else { return };
         let is_certain = |title: &Title| {
-            title.is_primary_at(&id(node))
+            title.may_start(&id(node), &host.disk.published)
                 && title.copy.as_ref().is_none_or(|it| !agent.tenure.is_contested_by(&it.node))
         };
         host.runs_until =
-            agent.tenure.valid_until().filter(|_| host.title.as_ref().is_some_and(is_certain)).unwrap_or_default();
+            agent.tenure.valid_until().filter(|_| host.disk.title.as_ref().is_some_and(is_certain)).unwrap_or_default();
     }
 
     fn reclaim(&mut self, node: usize, heir: usize, stamp: Stamp) {
@@ -252,26 +354,28 @@ impl World {
             return;
         }
         let is_held = |title: &Title| title.role == Role::Primary && holder_of(title) == Some(heir);
-        if let Some(title) = self.hosts[node].title.clone().filter(is_held) {
+        if let Some(title) = self.hosts[node].disk.title.clone().filter(is_held) {
             let revocation = self.nomination(node, heir, Kind::Revoked);
             if self.hear(heir, &title.term, revocation) {
                 self.agent(node).seal.note_heard(revocation);
+            } else if self.hosts[heir].disk.title.as_ref().is_some_and(|theirs| title.is_outdated_by(theirs)) {
+                self.drop_folder(node);
             } else {
-                // Its files are set aside.
-                let agent = self.agent(node);
-                (agent.seal, agent.answers, agent.copy) = Default::default();
-                self.hosts[node].title = None;
-                self.hosts[node].runs_until = Time::default();
+                return;
             }
         }
         self.agent(node).tenure.settle(id(heir), stamp);
     }
 
     fn serve(&mut self, node: usize) {
-        let Some(title) = self.hosts[node].title.clone().filter(|title| title.role == Role::Primary) else { return };
-        if self.now < self.hosts[node].runs_until && self.rng.below(24) == 0 {
+        let Disk { title, published, .. } = &self.hosts[node].disk;
+        let Some(title) = title.clone().filter(|title| title.duty(&id(node), Some(published)) == Some(Duty::Copy))
+        else {
+            return;
+        };
+        if self.now < self.hosts[node].runs_until && self.rng.below(self.odds.write) == 0 {
             let write = self.now.0;
-            self.hosts[node].files.insert(write);
+            self.hosts[node].disk.files.insert(write);
             if self.agent(node).seal.note_change() {
                 self.agent(node).answers.push(write);
             } else {
@@ -282,8 +386,8 @@ impl World {
             let answers = std::mem::take(&mut self.agent(node).answers);
             self.acknowledged.extend(answers);
         }
-        let files = self.hosts[node].files.clone();
-        let is_due = self.rng.below(3) == 0;
+        let files = self.hosts[node].disk.files.clone();
+        let is_due = self.rng.below(self.odds.copy) == 0;
         let agent = self.agent(node);
         match agent.copy.take() {
             None if is_due => agent.copy = Some((agent.seal.mark(), files)),
@@ -307,7 +411,7 @@ impl World {
             agent.tenure.void(last.stamp);
         }
         let later = Nomination { stamp: agent.tenure.next_stamp(), kind, ..last };
-        let term = self.hosts[node].title.as_ref().map(|title| title.term.clone());
+        let term = self.hosts[node].disk.title.as_ref().map(|title| title.term.clone());
         term.inspect(|term| self.ask(node, number(&holder), Message::Nomination(term.clone(), later)));
         false
     }
@@ -315,8 +419,8 @@ impl World {
     /// The model of a volume checks the steps of a copy and of a gift, so each is one step here.
     fn commit(&mut self, node: usize, title: &Title, mark: Mark, files: Files) {
         let holder = holder_of(title);
-        let to = holder.filter(|_| self.rng.below(12) > 0).unwrap_or_else(|| self.any_node());
-        let moves = self.rng.below(40) == 0;
+        let to = holder.filter(|_| self.rng.below(self.odds.new_holder) > 0).unwrap_or_else(|| self.any_node());
+        let moves = self.rng.below(self.odds.gift) == 0;
         if to == node || !self.reaches(node, to) || !self.reaches(to, node) {
             return;
         }
@@ -328,27 +432,28 @@ impl World {
             }
         }
         let copy = Replica { node: id(to), as_of_ms: self.now.0 };
-        let theirs = self.hosts[to].title.clone().unwrap_or(Title::awaiting_copy(title.term.clone()));
+        let theirs = self.hosts[to].disk.title.clone().unwrap_or(Title::awaiting_copy(title.term.clone()));
         let Ok(theirs) = theirs.received(title.term.clone(), copy.clone()) else { return };
         let ours = title.copied(copy.clone());
         if let Some(given) = ours.given(&id(node), true).filter(|_| moves) {
-            self.hosts[to].title =
+            self.hosts[to].disk.title =
                 given.copy.clone().and_then(|at_giver| theirs.taken(given.term.clone(), at_giver).ok());
-            self.hosts[to].files = self.hosts[node].files.clone();
-            self.hosts[node].title = Some(given.delivered(&given.term));
+            self.hosts[to].disk.files = self.hosts[node].disk.files.clone();
+            self.hosts[node].disk.title = Some(given.delivered(&given.term));
             self.hosts[node].runs_until = Time::default();
             let agent = self.agent(node);
             (agent.seal, agent.answers) = Default::default();
             return;
         }
-        self.hosts[to].title = Some(theirs);
-        self.hosts[to].files = files;
-        self.hosts[node].title = Some(ours);
+        self.hosts[to].disk.title = Some(theirs);
+        self.hosts[to].disk.files = files;
+        self.hosts[node].disk.title = Some(ours);
         let open = self.nomination(node, to, Kind::Open);
         let seal = &mut self.agent(node).seal;
         seal.note_copy(mark);
         if let Some(nomination) = seal.nominate(&copy.node, open, copy.as_of_ms) {
             self.ask(node, to, Message::Nomination(title.term.clone(), nomination));
+            self.nomination = self.in_flight.last().cloned();
         }
     }
 
@@ -362,10 +467,14 @@ impl World {
         {
             let takes = standby.take(*asked, votes, None).then(|| term.clone());
             agent.election = None;
-            let title =
-                self.hosts[node].title.as_ref().zip(takes).and_then(|(it, term)| it.inherited(&id(node), &term).ok());
+            let title = self.hosts[node]
+                .disk
+                .title
+                .as_ref()
+                .zip(takes)
+                .and_then(|(it, term)| it.inherited(&id(node), &term).ok());
             if title.is_some() {
-                self.hosts[node].title = title;
+                self.hosts[node].disk.title = title;
                 self.failovers += 1;
             }
             return;
@@ -458,11 +567,9 @@ impl World {
 
     /// Returns false if the holder has taken the volume, or does not have that copy.
     fn hear(&mut self, holder: usize, term: &Term, nomination: Nomination) -> bool {
-        let Host { title, epoch, .. } = &self.hosts[holder];
+        let Host { disk, epoch, .. } = &self.hosts[holder];
         let epoch = Epoch(*epoch);
-        let as_of_ms = title.as_ref().and_then(|title| Some(title.check_stands_by(term).ok()?.as_of_ms));
-        let lacks_copy = matches!(nomination.kind, Kind::Sealed { as_of_ms: sealed } if Some(sealed) != as_of_ms);
-        if lacks_copy || title.as_ref().is_some_and(|title| title.term > *term) {
+        if nomination.kind.check_heard(term, disk.title.as_ref(), Some(&disk.published)).is_err() {
             return false;
         }
         let heir = &mut self.agent(holder).heir;
@@ -482,7 +589,7 @@ impl World {
     }
 
     fn save(&mut self, node: usize) {
-        self.hosts[node].ledger = self.agent(node).tenure.ledger().clone();
+        self.hosts[node].disk.ledger = self.agent(node).tenure.ledger().clone();
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {

@@ -77,7 +77,10 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         }
         Mutation::GiverStillStarts => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
         Mutation::TakesEmptyFolder | Mutation::GivesStaleCopy => &["V2_no_acknowledged_write_lost"],
-        Mutation::VotesDuringPromise | Mutation::TakeoverUnheard => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
+        Mutation::VotesDuringPromise
+        | Mutation::TakeoverUnheard
+        | Mutation::HeirForgetsTakeover
+        | Mutation::RestoredDiskTrusted => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
         Mutation::FarewellForgotten => &["V1_one_writer", "V3_absent_node_has_lost_its_tenure"],
         Mutation::AnswersUnderSeal
         | Mutation::SealsChangedFiles
@@ -87,7 +90,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
-        Mutation::SwitchWithoutPermit | Mutation::AdoptedOnOldPermit => &[],
+        Mutation::SwitchWithoutPermit | Mutation::AdoptedOnOldPermit | Mutation::KeeperLeaseNeverEnds => &[],
         Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays | Mutation::MakesMissingFolder => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept

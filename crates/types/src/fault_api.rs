@@ -209,6 +209,7 @@ pub enum Moment {
     Hold,
     Give,
     Take,
+    Seal,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,6 +255,7 @@ impl Moment {
             Self::Hold => "before the last copy of a volume that moves",
             Self::Give => "between giving a volume away and telling its heir",
             Self::Take => "between taking a volume and telling anyone",
+            Self::Seal => "as the copy of a volume has become complete",
         }
     }
 }

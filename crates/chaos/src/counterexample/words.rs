@@ -81,6 +81,7 @@ pub(super) fn of(record: &Record) -> String {
         Fact::VolumeHeld => "has stopped a service, to move its volume".to_owned(),
         Fact::VolumeGiven { heir } => format!("gives a volume to {heir}"),
         Fact::VolumeTaken { giver } => format!("takes a volume from {giver}"),
+        Fact::VolumeSealed { holder } => format!("has told {holder} that its copy of a volume is complete"),
         Fact::RunCut { container, run } => format!("cuts run {} in container {container}", run.0),
         Fact::RunEnded { container, run, end } => {
             format!("ends run {} in container {container} as {}", run.0, word(end))

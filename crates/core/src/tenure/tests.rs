@@ -217,3 +217,15 @@ fn a_voter_that_has_restarted_abstains_until_it_has_heard_the_primary() {
     assert!(mesh.misses(1, 0));
     assert_eq!(mesh.vote(stamp), None);
 }
+
+#[test]
+fn a_node_that_has_booted_with_volumes_has_no_tenure_until_a_majority_has_said_where_they_are() {
+    let mut mesh = Mesh::of(5);
+    mesh.boot(0);
+    mesh.at(0).doubt_disk();
+    mesh.run(2);
+    mesh.at(0).on_places(1);
+    assert!(!mesh.holds(0));
+    mesh.at(0).on_places(2);
+    assert!(mesh.holds(0));
+}

@@ -9,6 +9,7 @@
 //!    └──── an answer waits until the holder, or else a majority, has heard ◄──────────┘
 //! ```
 
+use super::{Objection, Term, Title};
 use crate::ids::{Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::tenure::{Ballot, Stamp};
@@ -113,7 +114,7 @@ impl Seal {
 }
 
 impl Standby {
-    /// Returns false if a takeover has begun. The caller has checked that a sealed nomination names the copy that it has.
+    /// Returns false if a takeover has begun. [`Kind::check_heard`] comes first.
     pub fn on_nomination(&mut self, nomination: Nomination, own: Epoch) -> bool {
         let is_later = self.nomination.is_none_or(|last| last.stamp < nomination.stamp);
         let is_for_this = nomination.holder_epoch == own || on(Mutation::OldSealOutlastsRestart);
@@ -148,6 +149,22 @@ impl Standby {
     /// The takeover has failed, and the title on the disk is still that of a copy.
     pub fn abandon_takeover(&mut self) {
         self.is_taking = false;
+    }
+}
+
+impl Kind {
+    /// Whether a node may hear this from the primary of that term. `title` is that of its folder. A volume that it has inherited
+    /// and passed on may have left it none, and then only the term that the service names tells of the failover.
+    pub fn check_heard(self, term: &Term, title: Option<&Title>, published: Option<&Term>) -> Result<(), Objection> {
+        let published = published.filter(|_| !on(Mutation::HeirForgetsTakeover));
+        if title.map(|title| &title.term).max(published) > Some(term) {
+            return Err(Objection::KnowsLaterTerm);
+        }
+        let copy_ms = title.and_then(|title| Some(title.check_stands_by(term).ok()?.as_of_ms));
+        match self {
+            Self::Sealed { as_of_ms } if Some(as_of_ms) != copy_ms => Err(Objection::LacksCopy),
+            _ => Ok(()),
+        }
     }
 }
 

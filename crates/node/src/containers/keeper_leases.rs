@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_core::input::StartFailure;
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::node::Clearance;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -122,6 +123,7 @@ impl KeeperLeases {
                 Possession::Certain => right.until,
             };
             let until = match clearance {
+                _ if on(Mutation::KeeperLeaseNeverEnds) => Some(self.never),
                 Some(Clearance::Withheld) => None,
                 Some(Clearance::Until(at)) => by_tenure.map(|until| until.min(driver.clock.instant(at))),
                 Some(Clearance::Unbounded) | None => by_tenure,

@@ -390,7 +390,6 @@ impl Node {
         let lifecycle = parts.context.lifecycle();
         parts.membership.recall_members();
         parts.tenures.tick();
-        lifecycle.until_stopped(parts.tenures.clone().keep());
         parts.spawn(|parts| async move { parts.containers.keeper_leases.keep().await });
         let membership = parts.membership.clone();
         lifecycle.track(async move { vital(roster::save_periodically(&membership)).await });
@@ -405,6 +404,7 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         let unchecked = parts.volumes.hold_back_primaries().await;
+        lifecycle.until_stopped(parts.tenures.clone().keep());
         let (containers, actions, context) = (parts.containers.clone(), parts.actions.clone(), parts.context.clone());
         Arc::new(Adopter { containers, actions, context }).adopt_found().await;
         lifecycle.until_stopped(parts.containers.pager.clone().watch_swap());

@@ -50,26 +50,23 @@ impl Volumes {
         let nomination =
             Nomination { stamp, holder_epoch: Epoch(request.holder_epoch), kind, complete_ms: request.complete_ms };
         let key = VolumeKey { namespace: request.namespace, id: request.id };
-        let taken = || Status::aborted(Objection::KnowsLaterTerm.to_string());
+        let refusal = |objection: Objection| match objection {
+            Objection::KnowsLaterTerm => Status::aborted(objection.to_string()),
+            _ => Status::failed_precondition(objection.to_string()),
+        };
         let is_known = self.by_id.lock().get(&key.id).and_then(|it| it.heir.as_ref()).is_some_and(|it| it.term == term);
-        let sealed_ms = if let Kind::Sealed { as_of_ms } = kind { Some(as_of_ms) } else { None };
-        if !is_known || sealed_ms.is_some() {
+        if !is_known || matches!(kind, Kind::Sealed { .. }) {
             // No service starts on a folder that can't be read.
             let title = self.open(&key).await.ok().map(|volume| volume.title);
-            if title.as_ref().is_some_and(|title| title.term > term) {
-                return Err(taken());
-            }
-            let copy_ms = title.and_then(|title| Some(title.check_stands_by(&term).ok()?.as_of_ms));
-            if sealed_ms.is_some() && sealed_ms != copy_ms {
-                return Err(Status::failed_precondition(Objection::LacksCopy.to_string()));
-            }
+            let published = self.mounter.published(&key.namespace, &request.service, &key.id).and_then(|it| it.place);
+            kind.check_heard(&term, title.as_ref(), published.map(|it| it.term()).as_ref()).map_err(refusal)?;
         }
         let is_heard = self.tended(&key.id, |it| {
             it.heir.take_if(|heir| heir.term < term);
             let heir = it.heir.get_or_insert_with(|| Heir { term: term.clone(), standby: Standby::default() });
             heir.term == term && heir.standby.on_nomination(nomination, self.context.epoch())
         });
-        if is_heard { Ok(()) } else { Err(taken()) }
+        if is_heard { Ok(()) } else { Err(refusal(Objection::KnowsLaterTerm)) }
     }
 
     /// Takes the volumes over whose primaries have lost their tenure.
@@ -199,7 +196,12 @@ impl Volumes {
     async fn reclaim(self: &Arc<Self>, volume: &StoredVolume, heir: &NodeId) -> bool {
         let is_revoked = self.mounter.seals.gate_of(volume).reclaim(heir).await.is_ok();
         match self.check_against(volume, heir).await {
-            Ok(()) => is_revoked,
+            Ok(()) if is_revoked => true,
+            Ok(()) => {
+                // An heir without a folder goes by the service, whose news sets this folder aside.
+                self.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
+                false
+            }
             Err(_) => self.open(&VolumeKey::of(volume)).await.is_ok_and(|volume| volume.title.role != Role::Primary),
         }
     }

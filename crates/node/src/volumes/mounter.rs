@@ -311,8 +311,12 @@ impl Mounter {
 
     /// What its service, or that one's tombstone, says of this volume.
     pub(crate) fn published_volume(&self, StoredVolume { id, marker, .. }: &StoredVolume) -> Option<Volume> {
-        let named = self.actions.registry().get_any(&marker.namespace, &marker.service)?.volume();
-        named.filter(|volume| volume.place.as_ref().is_some_and(|place| place.id == *id))
+        self.published(&marker.namespace, &marker.service, id)
+    }
+
+    pub(super) fn published(&self, namespace: &str, service: &str, id: &str) -> Option<Volume> {
+        let named = self.actions.registry().get_any(namespace, service)?.volume();
+        named.filter(|volume| volume.place.as_ref().is_some_and(|place| place.id == id))
     }
 
     /// Waits until no process has the volume, not even one of an earlier epoch. None gets it while the result lives.

@@ -1,6 +1,6 @@
 //! While a node was away, a copy may have been recovered, or its disk restored from an old snapshot. So it asks before any start.
 //!
-//! With three members or more, a majority tells of each takeover. A smaller mesh has to hear from the holder of the copy itself.
+//! With three members or more, a majority tells of each takeover, and where each service is. A smaller mesh has to hear from the holder of the copy itself.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_core::tenure::Tenure;
 use embermesh_core::volume::{Role, Title};
 use embermesh_host::data_dir::remove_durably;
 use embermesh_proto::v1::volume_request::Step;
-use embermesh_store::volumes::StoredVolume;
+use embermesh_store::volumes::{Marker, StoredVolume};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::sync::OwnedMutexGuard;
@@ -31,37 +32,48 @@ const MOST_ASKED: usize = 4;
 const CHECKS_AT_ONCE: usize = 64;
 const LONGEST_RESTART_MS: u64 = 60_000;
 
-/// A primary, with its turn among the containers.
-pub(crate) struct Unchecked(StoredVolume, OwnedMutexGuard<()>);
+pub(crate) struct Unchecked {
+    /// Each with its turn among the containers.
+    primaries: Vec<(StoredVolume, OwnedMutexGuard<()>)>,
+    /// The last agent has restarted in good order.
+    has_just_served: bool,
+}
 
 impl Volumes {
-    /// Comes before the first request, and the first call of a peer.
-    pub(crate) async fn hold_back_primaries(&self) -> Vec<Unchecked> {
+    /// Comes before the first request, the first call of a peer, and the first renewal of the tenure.
+    pub(crate) async fn hold_back_primaries(&self) -> Unchecked {
         self.mounter.refresh_volumes().await;
-        let mut held = Vec::new();
+        let mut primaries = Vec::new();
         for volume in self.all().await.into_iter().flatten().flatten() {
             self.on_disk(&volume, StoredVolume::remove_spools).await.ok();
             if self.is_primary(&volume) {
                 let turn = self.mounter.turn_at(&volume.id, PATIENCE).await;
-                held.extend(turn.map(|turn| Unchecked(volume, turn)));
+                primaries.extend(turn.map(|turn| (volume, turn)));
             }
         }
-        held
+        let has_just_served = !self.index().all().is_empty() && self.take_restart_marker().await;
+        if !has_just_served && !primaries.is_empty() {
+            self.tenures.change(|tenure, _| tenure.doubt_disk());
+        }
+        self.are_checked.store(has_just_served, Ordering::Relaxed);
+        Unchecked { primaries, has_just_served }
     }
 
-    pub(crate) async fn check_primaries(self: Arc<Self>, held: Vec<Unchecked>) {
+    pub(crate) async fn check_primaries(self: Arc<Self>, Unchecked { primaries, has_just_served }: Unchecked) {
         let volumes = &self;
-        let marker = self.restart_marker();
-        let take_marker = move || {
-            let restarted_ms = fs::read_to_string(&marker).ok().and_then(|text| text.parse::<u64>().ok());
-            remove_durably(&marker).ok().and(restarted_ms)
-        };
-        let restarted_ms = self.context.lifecycle().blocking().run(take_marker).await.ok().flatten();
-        let has_just_served = restarted_ms.is_some_and(|ms| self.context.wall_ms().abs_diff(ms) < LONGEST_RESTART_MS);
-        self.are_checked.store(has_just_served, Ordering::Relaxed);
+        let services = Vec::from_iter(primaries.iter().map(|(volume, _)| volume.marker.clone()));
+        let holders = BTreeSet::from_iter(primaries.iter().filter_map(|it| Some(it.0.title.copy.clone()?.node)));
+        let stamp = self.tenures.next_stamp();
+        // Like tenures, this wait begins once all members are upgraded, so an upgrade stops no service.
+        let awaits_holders = !has_just_served && self.membership.check_all_know(Feature::Tenures).is_ok();
+        self.tenures.change(|tenure, _| {
+            if !tenure.is_needed() && awaits_holders {
+                holders.iter().for_each(|holder| tenure.contest(holder, stamp));
+            }
+        });
         let heard_by = Instant::now() + 2 * PATIENCE;
-        let check = |Unchecked(volume, turn)| async move {
-            volumes.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
+        self.ask_for_places(&services).await;
+        let check = |(volume, turn): (StoredVolume, OwnedMutexGuard<()>)| async move {
             if let Some(copy) = &volume.title.copy {
                 while !volumes.membership.peers().is_live(&copy.node) && Instant::now() < heard_by {
                     sleep(LOOK_EVERY).await;
@@ -72,22 +84,42 @@ impl Volumes {
             timeout(PATIENCE, join_all(checks)).await.ok();
             drop(turn);
         };
-        let holders = BTreeSet::from_iter(held.iter().filter_map(|it| Some(it.0.title.copy.as_ref()?.node.clone())));
-        let stamp = self.tenures.next_stamp();
-        // Like tenures, this wait begins once all members are upgraded, so an upgrade stops no service.
-        let awaits_holders = !has_just_served && self.membership.check_all_know(Feature::Tenures).is_ok();
-        self.tenures.change(|tenure, _| {
-            if !tenure.is_needed() && awaits_holders {
-                holders.iter().for_each(|holder| tenure.contest(holder, stamp));
+        let ask_until_answered = async {
+            let mut turns = self.tenures.turns();
+            while self.tenures.look(Tenure::is_disk_in_doubt) && turns.changed().await.is_ok() {
+                if self.tenures.look(Tenure::sees_majority) {
+                    self.ask_for_places(&services).await;
+                }
             }
-        });
-        stream::iter(held).for_each_concurrent(CHECKS_AT_ONCE, check).await;
-        self.are_checked.store(true, Ordering::Relaxed);
+        };
+        let check_all = async {
+            stream::iter(primaries).for_each_concurrent(CHECKS_AT_ONCE, check).await;
+            self.are_checked.store(true, Ordering::Relaxed);
+        };
+        tokio::join!(check_all, ask_until_answered);
+    }
+
+    async fn ask_for_places(&self, services: &[Marker]) {
+        let asked = Vec::from_iter(services.iter().map(|it| self.actions.look_up_at_peers(&it.namespace, &it.service)));
+        let answers: Vec<_> = stream::iter(asked).buffer_unordered(CHECKS_AT_ONCE).collect().await;
+        self.tenures.change(|tenure, _| tenure.on_places(answers.into_iter().min().unwrap_or_default()));
+    }
+
+    /// Returns whether it is recent.
+    async fn take_restart_marker(&self) -> bool {
+        let marker = self.restart_marker();
+        let take = move || {
+            let restarted_ms = fs::read_to_string(&marker).ok().and_then(|text| text.parse::<u64>().ok());
+            remove_durably(&marker).ok().and(restarted_ms)
+        };
+        let restarted_ms = self.context.lifecycle().blocking().run(take).await.ok().flatten();
+        restarted_ms.is_some_and(|ms| self.context.wall_ms().abs_diff(ms) < LONGEST_RESTART_MS)
     }
 
     /// Spares the next agent, which follows at once, the wait for a holder that is down.
     pub(crate) async fn note_restart(&self) {
-        let is_certain = self.are_checked.load(Ordering::Relaxed) && self.tenures.right().contests.is_empty();
+        let is_in_doubt = |it: &Tenure| it.contests().next().is_some() || it.is_needed() && it.is_disk_in_doubt();
+        let is_certain = self.are_checked.load(Ordering::Relaxed) && !self.tenures.look(is_in_doubt);
         if is_certain && !self.index().all().is_empty() {
             let (marker, now_ms) = (self.restart_marker(), self.context.wall_ms());
             self.context.lifecycle().blocking().run(move || fs::write(marker, now_ms.to_string())).await.ok();

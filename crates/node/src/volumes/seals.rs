@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use embermesh_core::history::Fact;
 use embermesh_core::tenure::Tenure;
 use embermesh_core::volume::pace::Lag;
 use embermesh_core::volume::seal::{Kind, Mark, Nomination, Seal};
@@ -45,6 +46,7 @@ pub(crate) struct Seals {
 /// The seal of one volume, in one term of this node.
 pub(crate) struct Gate {
     key: VolumeKey,
+    service: String,
     term: Term,
     state: Mutex<State>,
     /// Answers that wait together share one call.
@@ -87,6 +89,7 @@ impl Seals {
         let holder = volume.title.copy.as_ref().map(|copy| copy.node.clone());
         let gate = Arc::new(Gate {
             key: VolumeKey::of(volume),
+            service: volume.marker.service.clone(),
             term: volume.title.term.clone(),
             state: Mutex::new(State { holder, change: Some(Change::Write), ..State::default() }),
             withdrawing: AsyncMutex::default(),
@@ -153,6 +156,7 @@ impl Seals {
             generation: gate.term.generation,
             namespace: gate.key.namespace.clone(),
             id: gate.key.id.clone(),
+            service: gate.service.clone(),
             stamp: Some(wire::stamp_message(nomination.stamp)),
             holder_epoch: nomination.holder_epoch.0,
             is_heir: nomination.kind != Kind::Revoked,
@@ -242,6 +246,9 @@ impl Gate {
             seals.tell(self, &copy.node, nomination).await?;
         }
         self.state.lock().announced = complete;
+        if nomination.is_some() && self.is_complete() {
+            seals.context.record_history(Fact::VolumeSealed { holder: copy.node.clone() });
+        }
         Ok(())
     }
 

@@ -79,6 +79,7 @@ fn moment_of(fact: &Fact) -> Option<Moment> {
         Fact::VolumeHeld => Moment::Hold,
         Fact::VolumeGiven { .. } => Moment::Give,
         Fact::VolumeTaken { .. } => Moment::Take,
+        Fact::VolumeSealed { .. } => Moment::Seal,
         _ => return None,
     })
 }
