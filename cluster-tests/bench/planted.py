@@ -40,6 +40,7 @@ CATCHES = {
     "new-backup": "LoserDropsUncopied",
     "spare-permits": "SparePermitsKept",
     "volumes": "GiverStillStarts GivesStaleCopy",
+    "failover": "KeeperLeaseNeverEnds",
     "broken-servers": "BrokenServerUnnoticed UnreadyStays",
     "streams": "PausedUnderStream StreamLosesSlot StreamOutlastsGrace HangUpUnnoticed BrokenBodyEnds",
     "sick-node": "HeartbeatIsEnough NeverRelays",

@@ -39,6 +39,17 @@ fn a_volume_loses_no_write_while_nodes_die_at_each_step_of_its_moves() {
     assert!(findings.checks.iter().any(|check| check.name.starts_with("V2_") && check.word() == "held"), "{said}");
 }
 
+#[test]
+#[ignore = "needs a network of its own for a TCP service"]
+fn no_single_service_runs_twice_and_no_write_is_lost_through_a_stop_power_cuts_and_reloads() {
+    let (tool, findings, said) = example("failover");
+    for promise in ["P5_", "V1_", "V2_"] {
+        assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
+    }
+    let history = |id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap();
+    assert!(["n1", "n2", "n3"].map(history).concat().contains("volume_taken"), "{said}");
+}
+
 /// Runs it, and expects exactly the violations that it names.
 #[track_caller]
 fn example(name: &str) -> (Tool, Findings, String) {

@@ -6,6 +6,7 @@
 //! | `scenario.toml` | the scenario, to be run again |
 //! | `faults.jsonl`, `requests.jsonl`, `records.jsonl` | each fault as it was made, each call with its outcome, each record that a node keeps |
 //! | `notes.jsonl` | what the actions wrote down when they began and ended |
+//! | `NAME.beats.jsonl` | when which process of a single service ran |
 //! | `host.jsonl` | with real agents, how busy the host was in each second |
 //! | `history/n1.history` … | each node's own event history |
 //! | `logs/n1.log` … | each agent's log |
@@ -23,6 +24,7 @@ use embermesh_types::fault_api::Symptom;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::beats::{self, Beat};
 use crate::fault::Kind;
 use crate::host::{self, Sample};
 use crate::load::Call;
@@ -278,6 +280,8 @@ pub struct Evidence {
     pub requests: Vec<Request>,
     pub records: Vec<Record>,
     pub notes: Vec<Note>,
+    /// By service.
+    pub beats: BTreeMap<String, Vec<Beat>>,
     pub host: Vec<Sample>,
 }
 
@@ -331,7 +335,10 @@ impl Evidence {
         }
         let path = folder.join(SCENARIO);
         let scenario = Scenario::parse(&String::from_utf8_lossy(&read(&path)?)).map_err(|e| malformed(&path, e))?;
+        let beats_of =
+            |action: &Action| Some(read_lines(&beats::file(folder, action)?).map(|all| (action.name.clone(), all)));
         Ok(Self {
+            beats: scenario.workload.actions.iter().filter_map(beats_of).collect::<Result<_, _>>()?,
             faults: read_lines(&folder.join(FAULTS))?,
             requests: read_lines(&folder.join(REQUESTS))?,
             records: read_lines(&folder.join(RECORDS))?,
@@ -343,10 +350,9 @@ impl Evidence {
     }
 
     /// Of a run in which nothing has happened yet.
-    #[cfg(test)]
-    pub(crate) fn before(scenario: Scenario) -> Self {
-        let (run, faults, requests, records, notes, host) = Default::default();
-        Self { run, scenario, faults, requests, records, notes, host }
+    pub fn before(scenario: Scenario) -> Self {
+        let (run, faults, requests, records, notes, beats, host) = Default::default();
+        Self { run, scenario, faults, requests, records, notes, beats, host }
     }
 
     /// The run's time at a Unix time.

@@ -35,6 +35,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "sick-node",
     "broken-servers",
     "volumes",
+    "failover",
     "restarts",
     "orphans"
 );

@@ -101,6 +101,7 @@ pub enum How {
     Fail,
     Doubt,
     Power,
+    Reload,
     Term,
     Leave,
     Drain,
@@ -135,7 +136,7 @@ impl Kind {
     pub fn variants(self) -> &'static [How] {
         match self {
             Self::Engine => &[How::Stall, How::Kill, How::Pause, How::Slow, How::Fail, How::Doubt],
-            Self::Kill => &[How::Power, How::Term, How::Leave, How::Drain, How::Force],
+            Self::Kill => &[How::Power, How::Reload, How::Term, How::Leave, How::Drain, How::Force],
             Self::Partition => &[How::Hold],
             Self::Message => &[How::Drop, How::DropReply, How::Delay, How::Duplicate, How::Reset, How::Throttle],
             Self::Sick => &[How::Port, How::Deaf, How::Link, How::Runtime, How::Starve],
@@ -211,11 +212,12 @@ impl Fault {
 
     /// Whether only simulated disks, engines and service managers can inject it.
     pub fn needs_simulator(&self) -> bool {
-        self.how.is_some_and(|how| self.kind == Kind::Kill || matches!(how, How::Slow | How::Fail | How::Doubt))
+        matches!(self.how, Some(How::Term | How::Leave | How::Drain | How::Force | How::Slow | How::Fail | How::Doubt))
     }
 
     pub fn trap(&self) -> Option<Trap> {
         let then = match self.kind {
+            _ if self.how == Some(How::Reload) => return None,
             Kind::Kill | Kind::Wipe => Halt::Kill,
             Kind::Stop => Halt::Stop,
             Kind::Partition => Halt::Cut,
@@ -325,6 +327,7 @@ impl std::fmt::Display for Fault {
         let links = self.describe_links();
         let share = |share: Option<f64>| (share.unwrap_or(0.0) * 100.0).round();
         match self.kind {
+            Kind::Kill if self.how == Some(How::Reload) => return write!(f, "reload {nodes}"),
             Kind::Kill => {
                 write!(f, "kill {nodes}{}", self.how.map(|how| format!(" ({})", word(how))).unwrap_or_default())
             }

@@ -6,6 +6,7 @@
 //! | [`validate`], [`generate`], [`examples`] | its problems; one from a seed; those that ship |
 //! | [`load`] | its calls, drawn or from a trace |
 //! | [`stream`], [`counter`] | both ends of a call that is a stream, or a write |
+//! | [`beats`] | the signs of life of a worker or another single service |
 //! | [`table`] | the part of its faults that a node applies itself |
 //! | [`timetable`], [`rest`] | when its faults begin and end; how long it waits for work that outlasts the calls |
 //! | [`evidence`] | what a run leaves in its folder |
@@ -15,6 +16,7 @@
 //! | [`report`], `timeline`, `page` | all of that as files and as a page |
 //! | [`experiment`], [`shrink`] | many runs side by side; the faults that a failure needs |
 
+pub mod beats;
 pub mod caveats;
 pub mod checks;
 pub mod counter;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Not;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use embermesh_core::Config;
 use embermesh_core::schedule::Missed;
 use embermesh_node::config::{ByteSize, EngineKind, NodeConfig, nearest};
 use embermesh_types::action::KeyValue;
+use embermesh_types::service::Service;
+use embermesh_types::volume::Volume;
 use embermesh_types::{annotations, quantity, text};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::json;
@@ -20,6 +23,7 @@ use crate::load;
 pub const MEMORY_MB: u64 = 128;
 /// What each container of a `memory` fault holds. With its headroom, a node charges it about [`MEMORY_MB`].
 const BALLAST_MB: u16 = 100;
+const TCP_PORT: u16 = 7000;
 
 /// Everything about one run.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -115,6 +119,12 @@ pub struct Action {
     pub streams: Option<Readers>,
     /// Makes it a service that counts its calls in a volume.
     pub volume: Option<Moves>,
+    /// That service is called by TCP.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub tcp: bool,
+    /// Makes it a worker. Each of its calls only looks whether it runs.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub worker: bool,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub params: toml::Table,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
@@ -205,6 +215,8 @@ impl Default for Action {
             paths: Vec::new(),
             streams: None,
             volume: None,
+            tcp: false,
+            worker: false,
             params: toml::Table::new(),
             annotations: toml::Table::new(),
         }
@@ -232,7 +244,22 @@ impl Action {
     }
 
     pub fn is_service(&self) -> bool {
-        self.run.is_some() || self.streams.is_some() || self.volume.is_some()
+        self.run.is_some() || self.is_own_service()
+    }
+
+    /// Whether the run brings its program.
+    pub fn is_own_service(&self) -> bool {
+        self.streams.is_some() || self.volume.is_some() || self.worker
+    }
+
+    pub fn is_own_single(&self) -> bool {
+        self.is_own_service() && self.instances.map_or(self.streams.is_none(), |most| most == 1)
+    }
+
+    /// The settings of such a service, but for its program.
+    pub fn own_service(&self) -> Service {
+        let (volume, port) = (self.volume.map(|_| Volume::default()), self.tcp.then_some(TCP_PORT));
+        Service { volume, tcp: self.tcp, port, worker: self.worker, ..Service::default() }
     }
 
     /// Whether the call with this number moves the volume.

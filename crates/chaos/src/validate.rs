@@ -206,7 +206,7 @@ impl Scenario {
             Kind::Sick if fault.nodes.len() > 1 || (fault.how == Some(How::Link) && fault.from.len() != 1) => {
                 problems.push("name one node in `nodes`, and for `link` its other end in `from`".to_owned())
             }
-            Kind::Server if !self.action_of(fault).is_some_and(Action::is_service) => {
+            Kind::Server if !self.action_of(fault).is_some_and(|it| it.is_service() && !it.worker && !it.tcp) => {
                 problems.push("give an `action` of the workload that has `run` or `streams`".to_owned())
             }
             Kind::Server if fault.nodes.len() > 1 => problems.push("name one node in `nodes`".to_owned()),
@@ -277,6 +277,10 @@ fn service_problem(action: &Action) -> Option<String> {
         && (action.file.is_some() || action.streams.is_some() || action.instances.is_some())
     {
         "the run brings its own server for `volume`: leave `file`, `run`, `streams` and `instances` out".to_owned()
+    } else if action.worker && (action.file.is_some() || action.streams.is_some() || action.volume.is_some()) {
+        "the run brings its own program for `worker`: leave `file`, `run`, `streams` and `volume` out".to_owned()
+    } else if action.tcp && action.volume.is_none() {
+        "`tcp` is for a service that counts: add `volume = {}`".to_owned()
     } else if action.run.is_some() && action.file.is_none() {
         "`run` needs the server's folder: give it as `file`".to_owned()
     } else if action.run.is_some() && !action.params.is_empty() {

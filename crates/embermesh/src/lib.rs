@@ -52,7 +52,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some("__manual") => return cli::manual::write_pages(),
         Some("__echo") => return demo::echo::serve(),
         Some(demo::service::COMMAND) => return demo::service::serve(),
-        Some(chaos::services::COMMAND) => return chaos::services::serve(),
+        Some(chaos::services::COMMAND) => return chaos::services::serve(args),
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
     }

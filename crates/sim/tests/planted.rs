@@ -164,6 +164,18 @@ fn the_scenario_of_volumes_catches_a_second_writer_a_stale_copy_and_an_empty_fol
 }
 
 #[test]
+fn the_scenario_of_a_failover_catches_a_keeper_that_never_freezes_and_an_answer_under_a_seal() {
+    let breaks = |bug, changes: &[(&str, &str)], promise| {
+        let (_, findings) = examples::play_with(Some(bug), "failover", changes);
+        findings.checks.iter().any(|check| check.name.starts_with(promise) && check.is_violated())
+    };
+    assert!(breaks("KeeperLeaseNeverEnds", &[], "P5_"));
+    // The power has to fail between a write and the next copy.
+    let cut = "{kind = 'kill', how = 'power', at = '12s', for = '10s', nodes = ['n1']}";
+    assert!((1..=5).any(|seed| breaks("AnswersUnderSeal", &[("seed", &seed.to_string()), ("faults.2", cut)], "V2_")));
+}
+
+#[test]
 fn the_scenario_of_restarts_catches_a_container_that_serves_although_its_place_is_taken() {
     let (_, findings) = examples::play_with(Some("AdoptedOnOldPermit"), "restarts", &[]);
     assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.is_violated()));

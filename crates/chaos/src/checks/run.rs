@@ -7,6 +7,7 @@ mod faults;
 mod healthy;
 mod limits;
 mod servers;
+mod singles;
 mod ticks;
 mod violations;
 mod volumes;
@@ -52,6 +53,7 @@ impl Evidence {
         checks.extend(self.healthy_nodes_serve());
         checks.extend(self.broken_servers_heal(story).into_iter().flatten());
         checks.extend(self.volumes_keep_writes().into_iter().flatten());
+        checks.extend(self.singles_run_once());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
         checks.extend(self.ticks_fire_once(story).into_iter().flatten());

@@ -296,6 +296,23 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Ends what a power cut takes along with the agent. Unlike a real one, it loses no write to the page cache.
+    pub(crate) fn kill_containers(&self) {
+        for process in processes_of(&self.data_dir.join("")) {
+            kill(Pid::from_raw(process.pid), Signal::SIGKILL).ok();
+        }
+        clear_host(&self.data_dir, &self.id, &self.cluster);
+    }
+
+    /// Has the agent start again in its process, and waits until it has.
+    pub(crate) async fn reload(&self) -> anyhow::Result<()> {
+        let before = self.status().await?.epoch;
+        kill(Pid::from_raw(self.pid().context("the agent is not running")?.cast_signed()), Signal::SIGUSR2)?;
+        let is_back = eventually(DEADLINE, async || self.status().await.is_ok_and(|it| it.epoch != before)).await;
+        ensure!(is_back, "agent {} has not reloaded within {DEADLINE:?}", self.id);
+        Ok(())
+    }
+
     /// Repeats the request until the agent answers, and waits for the exit. Standard input stays open, because
     /// closing it would turn a hanging leave into a clean stop.
     async fn leave(&mut self, limit: Duration) {

@@ -7,6 +7,7 @@
 mod adoption;
 mod container;
 mod faults;
+mod keeper;
 mod lifecycle;
 mod memory;
 mod run;
@@ -16,6 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_chaos::beats;
 use embermesh_engine::{EngineError, EngineEvent, Runtime, SharedLimit};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -49,6 +51,7 @@ pub struct SimulatedEngine {
 struct Table {
     random: Rng,
     mode: EngineMode,
+    is_agent_stopped: bool,
     containers: BTreeMap<String, Container>,
     now: Duration,
     started: usize,
@@ -63,6 +66,8 @@ pub(super) struct Instance {
     /// It has not run since it outlived an agent, or its removal is stuck, so no permit counts it.
     pub(super) is_out_of_control: bool,
     pub(super) is_running: bool,
+    /// It needs no lease, or has one.
+    pub(super) may_run: bool,
 }
 
 impl SimulatedEngine {
@@ -70,6 +75,7 @@ impl SimulatedEngine {
         let table = Table {
             random,
             mode: EngineMode::Healthy,
+            is_agent_stopped: false,
             containers: BTreeMap::new(),
             now: Duration::ZERO,
             started: 0,
@@ -97,20 +103,22 @@ impl SimulatedEngine {
 
     pub(super) fn running_containers(&self) -> Vec<String> {
         let table = self.table();
-        let running = table.containers.iter().filter(|(_, it)| it.ready && !it.paused && !it.has_outlived_agent);
+        let running = table.containers.iter().filter(|(_, it)| it.is_running(table.now) && !it.has_outlived_agent);
         running.map(|(id, _)| id.clone()).collect()
     }
 
     /// `None` if the container has ended. A program outside any is never paused.
     pub(super) fn is_paused(&self, id: Option<&str>) -> Option<bool> {
-        id.map_or(Some(false), |id| Some(self.table().containers.get(id)?.paused))
+        let table = self.table();
+        id.map_or(Some(false), |id| table.containers.get(id).map(|it| it.paused || it.is_frozen(table.now)))
     }
 
     pub(super) fn instances(&self, action: &str) -> Vec<Instance> {
         let table = self.table();
         let instance = |(id, container): (&String, &Container)| Instance {
             id: id.clone(),
-            is_running: container.ready && !container.paused,
+            is_running: container.is_running(table.now),
+            may_run: !container.is_frozen(table.now),
             is_out_of_control: container.has_outlived_agent
                 || container.paused_by_absence.is_some()
                 || container.doomed_at.is_some_and(|at| table.now >= at + STUCK_AFTER),
@@ -122,12 +130,19 @@ impl SimulatedEngine {
         self.table().mode = mode;
     }
 
+    pub(super) fn set_agent_stopped(&self, is_stopped: bool) {
+        self.table().is_agent_stopped = is_stopped;
+    }
+
     /// Advances the containers to `now`, completing the runs that are due.
     pub(super) fn advance(&self, now: Duration) {
         let mut table = self.table();
         let passed = now.saturating_sub(std::mem::replace(&mut table.now, now));
         let events = table.events.clone();
         for (id, container) in &mut table.containers {
+            if now.as_millis().is_multiple_of(beats::EVERY.as_millis()) && container.is_running(now) {
+                self.observer.add_beat(&container.action, id, now);
+            }
             if container.paused {
                 continue;
             }

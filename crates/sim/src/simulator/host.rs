@@ -60,6 +60,9 @@ struct State {
     running: Option<Running>,
     /// Data folders so far.
     folders: u32,
+    has_left: bool,
+    /// Its next stop is for a restart.
+    reloads: bool,
     random: Rng,
     /// The faults that the node applies itself, also after a restart.
     table: FaultsRequest,
@@ -122,7 +125,16 @@ impl Host {
         };
         let datagrams = SimulatedDatagrams::default();
         let store = SimulatedStore::new(Rng::new(random.next(), "disk"));
-        let state = State { setting: own, store, running: None, folders: 0, random, table: FaultsRequest::default() };
+        let state = State {
+            setting: own,
+            store,
+            running: None,
+            folders: 0,
+            has_left: false,
+            reloads: false,
+            random,
+            table: FaultsRequest::default(),
+        };
         let (state, stop) = (Mutex::new(state), Notify::new());
         Arc::new(Self { name, engine, datagrams, config, operator, observer, state, stop })
     }
@@ -200,6 +212,7 @@ impl Host {
                 () = self.stop.notified() => break,
                 why = node.left() => {
                     self.observer.trace(&format!("{} goes: {why:?}", self.name));
+                    self.state().has_left = true;
                     break;
                 }
                 job = jobs.recv() => match job {
@@ -209,7 +222,8 @@ impl Host {
             }
         }
         // The nemesis brings it back soon or late, whatever it expects.
-        let expects_restart = self.state().random.chance(50);
+        let reloads = std::mem::take(&mut self.state().reloads);
+        let expects_restart = reloads || self.state().random.chance(50);
         if expects_restart { node.shutdown_for_restart() } else { node.shutdown() }.await;
         self.observer.trace(&format!("{} is down", self.name));
         self.state().running = None;
@@ -222,7 +236,10 @@ impl Host {
         self.engine.agent_died();
         match loses {
             Loses::Nothing => {}
-            Loses::LastWrites => state.store.lose_unsynced(),
+            Loses::LastWrites => {
+                state.store.lose_unsynced();
+                self.engine.clear();
+            }
             Loses::Everything => {
                 state.store = SimulatedStore::new(Rng::new(state.random.next(), "disk"));
                 state.folders += 1;
@@ -242,8 +259,19 @@ impl Host {
         self.stop.notify_one();
     }
 
+    /// The caller starts the next agent once this one is down.
+    pub(super) fn reload(&self) {
+        self.state().reloads = true;
+        self.stop();
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.state().has_left
+    }
+
     /// Suspends or resumes the process. On resuming, its clock jumps by the time that has passed.
     pub(super) fn set_paused(&self, paused: bool) {
+        self.engine.set_agent_stopped(paused);
         if let Some(running) = &self.state().running {
             running.clock.stand_still(paused);
             running.node.clock_changed();

@@ -99,8 +99,14 @@ impl Nemesis {
         self.spring_traps(world);
     }
 
-    /// Completes the faults whose traps have sprung in the last step.
+    /// Completes the reloads whose agents have ended in the last step, and the faults whose traps have sprung.
     pub(super) fn spring_traps(&mut self, world: &mut World) {
+        for &node in self.active.iter().filter(|it| it.fault.how == Some(How::Reload)).flat_map(|it| &it.hit) {
+            if self.down[node] && world.node(node).is_none() {
+                world.restart(node);
+                self.down[node] = false;
+            }
+        }
         for n in 0..self.active.len() {
             let Active { fault, hit, .. } = &self.active[n];
             let armed = fault.on.map(|_| numbers(world, fault)).unwrap_or_default().into_iter();
@@ -143,9 +149,10 @@ impl Nemesis {
         }
         for node in hit {
             let has_drained = matches!(fault.how, Some(How::Drain | How::Force));
+            let has_reloaded = fault.how == Some(How::Reload) && !self.down[node];
             if fault.kind == Kind::Stop {
                 world.pause(node, false);
-            } else if fault.kind.ends_agent() && !(has_drained && self.down[node]) {
+            } else if fault.kind.ends_agent() && !(has_drained && self.down[node]) && !has_reloaded {
                 // The node may have only drained, or not have shut down in time.
                 world.crash(node, Loses::Nothing);
                 world.restart(node);
@@ -178,6 +185,7 @@ impl Nemesis {
             (Kind::Kill, None) => world.crash(node, Loses::Nothing),
             (Kind::Kill, Some(How::Power)) => world.crash(node, Loses::LastWrites),
             (Kind::Kill | Kind::Stop | Kind::Update | Kind::Intent, _) if self.is_away(world, node) => return false,
+            (Kind::Kill, Some(How::Reload)) => world.host(node).reload(),
             (Kind::Kill, Some(How::Term)) => world.host(node).stop(),
             (Kind::Kill, Some(How::Leave)) => drop(world.begin(node, async |node| node.leave(true))),
             (Kind::Kill, how) => {

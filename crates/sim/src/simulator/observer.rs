@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_chaos::beats::Beat;
 use embermesh_chaos::counter::Acknowledgement;
 use embermesh_chaos::evidence::{Note, Outcome};
 use embermesh_chaos::schedule::TICK;
@@ -63,6 +64,8 @@ struct State {
 pub(super) struct Collected {
     pub(super) records: Vec<(Micros, Record)>,
     pub(super) notes: Vec<Note>,
+    /// By action.
+    pub(super) beats: BTreeMap<String, Vec<Beat>>,
     clocks: BTreeMap<(NodeId, Epoch), Time>,
 }
 
@@ -128,6 +131,16 @@ impl Observer {
         if let Some(collected) = &mut self.state().collected {
             collected.notes.push(note);
         }
+    }
+
+    pub(super) fn add_beat(&self, action: &str, container: &str, now: Duration) {
+        if let Some(beats) = self.state().collected.as_mut().and_then(|collected| collected.beats.get_mut(action)) {
+            beats.push(Beat { process: container.to_owned(), unix_ms: now.as_millis() as u64 });
+        }
+    }
+
+    pub(super) fn collect_beats(&self, action: &str) {
+        self.state().collected.get_or_insert_default().beats.insert(action.to_owned(), Vec::new());
     }
 
     /// Traces an event from outside the nodes: a fault, a call, or a container event.

@@ -12,8 +12,8 @@ use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::rest::{Wait, Work};
 use embermesh_chaos::scenario::{Action, Scenario};
-use embermesh_chaos::schedule;
 use embermesh_chaos::timetable::{Timetable, Turn};
+use embermesh_chaos::{beats, schedule};
 use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
 use embermesh_node::config::ByteSize;
 use embermesh_node::telemetry::history;
@@ -47,7 +47,7 @@ pub fn play(folder: &Path) -> Result<(), Box<dyn Error>> {
     if let Some(problem) = scenario.problems().pop() {
         return Err(problem.into());
     }
-    let (mut evidence, Collected { records, mut notes, .. }) =
+    let (mut evidence, Collected { records, mut notes, beats, .. }) =
         on_a_thread_of_the_seed(scenario.seed, move || simulate(scenario))?;
     for below in [evidence::HISTORIES, evidence::LOGS] {
         fs::create_dir(folder.join(below))?;
@@ -57,12 +57,23 @@ pub fn play(folder: &Path) -> Result<(), Box<dyn Error>> {
     }
     notes.retain(|note| note.n > 0);
     evidence::write_lines(&folder.join(evidence::NOTES), &notes)?;
+    for action in &evidence.scenario.workload.actions {
+        if let Some((file, beats)) = beats::file(folder, action).zip(beats.get(&action.name)) {
+            evidence::write_lines(&file, beats)?;
+        }
+    }
     Ok(evidence.write(folder)?)
 }
 
 fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
     let mut world = World::start(scenario.seed, &setting(&scenario)?, false).map_err(|error| error.to_string())?;
     world.observer().collect();
+    scenario
+        .workload
+        .actions
+        .iter()
+        .filter(|it| it.is_own_service())
+        .for_each(|it| world.observer().collect_beats(&it.name));
     let entries = entries(&scenario);
     let namespaces = entries.iter().map(|(namespace, ..)| namespace.clone()).collect::<BTreeSet<_>>();
     prepare(&mut world, entries)?;
@@ -85,10 +96,7 @@ fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
     }
     faults.sort_by_key(|fault| fault.from_ms);
     let (requests, records) = callers.finish(&world);
-    Ok((
-        Evidence { run, scenario, faults, requests, records, notes: Vec::new(), host: Vec::new() },
-        world.observer().collect(),
-    ))
+    Ok((Evidence { run, faults, requests, records, ..Evidence::before(scenario) }, world.observer().collect()))
 }
 
 impl Player {
@@ -230,6 +238,7 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
         let change = ActionChange {
             kind: Some(Kind::Builtin),
             main: Some("echo".to_owned()),
+            service: action.is_own_service().then(|| action.own_service()),
             limits: LimitsChange {
                 memory: Some(action.memory_mb),
                 timeout: Some(action.timeout.as_ms()),

@@ -1,7 +1,9 @@
 //! Checks in the engines that a service never has more containers than its `instances` (P5, V1), whatever the nodes believe. A container
-//! counts from its creation to its removal, also on trial.
+//! counts from its creation to its removal, also on trial. In a mesh that has been split, a single service's counts while its keeper lets it run.
 
 use std::time::Duration;
+
+use embermesh_core::tenure::FEWEST_MEMBERS;
 
 use super::engine::Instance;
 use super::service::{self, Instances, Service};
@@ -35,14 +37,23 @@ impl InstanceLimit {
         self.checked_at = world.elapsed();
         let at = |node| world.engine(node).instances(self.name).into_iter().map(move |instance| (node, instance));
         let mut all: Vec<(usize, Instance)> = (0..world.nodes()).flat_map(at).collect();
-        // A volume rests on no permit, so nothing excuses a second container.
-        all.retain(|(_, instance)| self.has_volume || !instance.is_out_of_control);
+        if let Some(many) = all.windows(2).find(|two| self.has_volume && two[0].0 == two[1].0) {
+            return Err(self.violation(many));
+        }
+        all.retain(|(_, instance)| !instance.is_out_of_control);
         // A node with a new disk has forgotten the members.
-        let is_mesh_whole = self.has_volume || (!self.tolerance.is_zero() && !world.has_lost_disk());
-        let Some(many) = all.windows(self.most + 1).find(|many| is_mesh_whole || many[0].0 == many[self.most].0) else {
-            return Ok(());
-        };
+        let is_mesh_whole = !self.tolerance.is_zero() && !world.has_lost_disk() && !self.has_volume;
+        if let Some(many) = all.windows(self.most + 1).find(|many| is_mesh_whole || many[0].0 == many[self.most].0) {
+            return Err(self.violation(many));
+        }
+        let keeps_members = (0..world.nodes()).all(|node| !world.host(node).has_left()) && !world.has_lost_disk();
+        let has_tenures = world.nodes() >= FEWEST_MEMBERS && keeps_members;
+        all.retain(|(_, instance)| instance.may_run && (self.has_volume || has_tenures && self.most == 1));
+        if all.len() > 1 { Err(self.violation(&all)) } else { Ok(()) }
+    }
+
+    fn violation(&self, many: &[(usize, Instance)]) -> Missed {
         let promise = if self.has_volume { "V1_one_writer" } else { "P5_single_instance_never_runs_twice" };
-        Err(format!("{promise}: {}", Vec::from_iter(many.iter().map(|(_, it)| &*it.id)).join(" runs beside ")))
+        format!("{promise}: {}", Vec::from_iter(many.iter().map(|(_, it)| &*it.id)).join(" runs beside "))
     }
 }

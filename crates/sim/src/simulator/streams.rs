@@ -22,6 +22,12 @@ pub(super) async fn call(node: &Node, namespace: &str, name: &str, script: Scrip
     let Some(service) = node.find_action(namespace, name).await else {
         return (Outcome::Refused, "the node does not know the service".to_owned());
     };
+    if service.service().is_some_and(|it| it.tcp) {
+        let (near, far) = tokio::io::duplex(64);
+        let (ending, connected) =
+            tokio::join!(counter::ask_connection(near), node.connect(service, None, Box::new(far)));
+        return connected.map_or_else(|why| (Outcome::Refused, why), |()| ending);
+    }
     let counts = service.service().is_some_and(|it| it.volume.is_some());
     match node.request(service, script.request().body(Body::default()).unwrap_or_default()).await {
         Ok(response) if response.status().is_server_error() => unserved(response.status(), String::new()),

@@ -36,6 +36,29 @@ fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_the
 }
 
 #[test]
+fn volumes_fail_over_and_single_services_run_once_on_three_to_five_nodes() {
+    fail_over(1..4);
+}
+
+fn fail_over(seeds: Range<u64>) {
+    for seed in seeds {
+        let nodes = (3 + seed % 3).to_string();
+        let (report, Findings { checks, .. }) =
+            play("failover", &[("seed", &seed.to_string()), ("mesh.nodes", &nodes)]);
+        assert!(!checks[0].fails(), "seed {seed}: {:?}", checks[0]);
+        for promise in ["P5_", "V1_", "V2_"] {
+            assert!(
+                checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"),
+                "seed {seed}: {promise}"
+            );
+        }
+        let histories = fs::read_dir(report.folder().join("history")).unwrap();
+        let histories = String::from_iter(histories.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()));
+        assert!(histories.contains(r#""volume_taken":{"giver":"n1"}"#), "seed {seed}");
+    }
+}
+
+#[test]
 fn sleepers_save_cold_starts_and_break_no_promise_with_either_engine() {
     for engine in ["process", "docker"] {
         let [with, without] = ["300MiB", "0"].map(|swap| {
@@ -241,5 +264,10 @@ mod deep {
     #[test]
     fn healthy_nodes_serve_beside_sick_nodes_in_more_seeds() {
         serve_beside_sick_nodes(1..6);
+    }
+
+    #[test]
+    fn volumes_fail_over_in_more_seeds() {
+        fail_over(4..24);
     }
 }

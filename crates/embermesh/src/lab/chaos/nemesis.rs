@@ -26,7 +26,7 @@ use super::testbed::Testbed;
 use super::traffic::TrafficHandle;
 use super::{containers, disk};
 use crate::lab::harness::Relay;
-use crate::lab::local_mesh::LocalMesh;
+use crate::lab::local_mesh::{LocalMesh, LocalNode};
 
 const PATH: &str = "/mesh/v1/faults";
 /// How long an agent may take to apply its fault table.
@@ -91,6 +91,13 @@ struct NodeState {
 impl NodeState {
     fn is_away(&self) -> bool {
         self.down || self.stopped || self.restarting.is_some()
+    }
+
+    fn note_kill(&mut self, agent: &LocalNode, fault: &Fault) {
+        self.down = true;
+        if fault.how == Some(How::Power) {
+            agent.kill_containers();
+        }
     }
 }
 
@@ -199,11 +206,16 @@ impl Nemesis {
             active.owner = Some(owner);
             return Ok(());
         }
+        if fault.how == Some(How::Reload) {
+            let reloaded = self.indices(&fault.nodes);
+            reloaded.iter().for_each(|at| self.nodes[*at].applied = None);
+            return try_join_all(reloaded.iter().map(|at| mesh.nodes[*at].reload())).await.map(drop);
+        }
         let doomed = mesh.nodes.iter_mut().filter(|node| fault.kind.ends_agent() && fault.nodes.contains(&node.id));
         try_join_all(doomed.map(|node| node.kill())).await?;
         for at in self.indices(&fault.nodes) {
             match fault.kind {
-                Kind::Kill | Kind::Wipe => self.nodes[at].down = true,
+                Kind::Kill | Kind::Wipe => self.nodes[at].note_kill(&mesh.nodes[at], fault),
                 Kind::Stop => {
                     let pid = mesh.nodes[at].pid().context("the agent is not running")?;
                     active.held.push(Hold::new(mesh, pid)?);
@@ -284,7 +296,7 @@ impl Nemesis {
         }
         for at in self.indices(&fault.nodes) {
             match fault.kind {
-                _ if external => {}
+                _ if external || fault.how == Some(How::Reload) => {}
                 Kind::Kill | Kind::Wipe => {
                     let wiped = if fault.kind == Kind::Wipe { disk::wipe(&mesh.nodes[at]) } else { Ok(()) };
                     if let Err(error) = wiped.and(mesh.start_agent(at)) {

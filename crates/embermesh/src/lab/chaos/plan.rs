@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_chaos::evidence::Stage;
 use embermesh_chaos::fault::{Fault, How, Kind};
-use embermesh_chaos::scenario::{Scenario, Span};
+use embermesh_chaos::scenario::{Action, Scenario, Span};
 use embermesh_chaos::{generate, load, validate};
 use embermesh_node::config::EngineKind;
 
@@ -45,9 +45,9 @@ impl Plan {
         }
         let mesh = &plan.scenario.mesh;
         let sees_this_program = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process && !mesh.secured;
-        let brings_server = plan.scenario.workload.actions.iter().any(|it| it.is_service() && it.run.is_none());
+        let brings_server = plan.scenario.workload.actions.iter().any(Action::is_own_service);
         if brings_server && stage != Stage::Simulator && !sees_this_program {
-            let why = "this program serves `streams` and `volume`, and containers can't run it with Docker, `secured` or --running";
+            let why = "this program serves `streams`, `volume` and `worker`, and containers can't run it with Docker, `secured` or --running";
             refuse(&[format!("{why}: leave that out, or give --simulate")])?;
         }
         let runs_commands = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process;
@@ -121,6 +121,7 @@ fn unavailable_because(fault: &Fault, scenario: &Scenario, stage: Stage) -> Opti
         Stage::RunningMesh if fault.makes_unavailable() || fault.is_container_fault() || fault.kind == Kind::Disk => {
             "with --running, faults can't be injected into the nodes' processes, containers or disks"
         }
+        _ if fault.how == Some(How::Power) && has_docker => "with Docker, a power cut needs --simulate",
         _ if fault.is_container_fault() && !has_docker => {
             "containers can be killed or paused only if `mesh.engine` is \"docker\": use `how = \"stall\"`"
         }

@@ -132,7 +132,7 @@ async fn observe<T: Testbed>(
     let forming = Progress::new(Instant::now());
     forming.doing("starting the agents");
     testbed.start(mesh).await?;
-    traffic::prepare(mesh, &scenario).await?;
+    traffic::prepare(mesh, &scenario, folder).await?;
     drop(forming);
     let began = Instant::now();
     let began_unix_ms = wall_ms();
@@ -253,8 +253,7 @@ async fn observe<T: Testbed>(
     run.skipped_calls = caller.skipped_calls();
     run.panics.extend(logged_panics(mesh)?);
     let requests = caller.take_done();
-    let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new(), host: Vec::new() };
-    seen.write(folder)?;
+    Evidence { run, faults, requests, records, ..Evidence::before(scenario) }.write(folder)?;
     Ok(())
 }
 

@@ -1,15 +1,19 @@
-//! A scenario's services: their calls through a node's ingress, and the server of its streams.
+//! A scenario's services: their calls through a node, and the programs that this one plays for them.
 
+use std::env;
+use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::LazyLock;
+use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, ensure};
-use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Outcome;
 use embermesh_chaos::scenario::Action;
 use embermesh_chaos::stream::{Ending, Reader, Script, unserved};
+use embermesh_chaos::{beats, counter};
 use embermesh_engine::service::Body;
 use embermesh_types::mesh_api::{ServiceLog, Status};
+use embermesh_types::service::{FORWARD_PROTOCOL, Workload};
 use embermesh_types::volume::Volumes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
@@ -21,29 +25,53 @@ use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::traffic::CALL_TIMEOUT;
-use crate::commands::client::Client;
-use crate::lab::local_mesh::service;
+use crate::commands::client::{Client, ClientError};
+use crate::lab::local_mesh::{service, shell_word};
 
-pub(crate) const COMMAND: &str = "__streams";
+pub(crate) const COMMAND: &str = "__scenario";
+const VOLUME: &str = "EMBERMESH_VOLUME";
 /// A longer error page is not quoted.
 const MOST_ERROR_BYTES: usize = 64 << 10;
 const QUOTED_CHARS: usize = 500;
 const QUOTED_LINES: usize = 10;
 
-/// `embermesh __streams`. A path that is no script is a readiness probe.
-pub(crate) fn serve() -> ExitCode {
-    static PROCESS: LazyLock<String> = LazyLock::new(|| format!("{:08x}", Uuid::new_v4().as_fields().0));
-    service::serve(|request| match (request.uri().path(), std::env::var_os("EMBERMESH_VOLUME")) {
-        (counter::PATH, Some(volume)) => counter::response(volume.as_ref(), &PROCESS),
-        (path, _) => Script::of_path(path).map(Script::response).unwrap_or_default(),
-    })
+static PROCESS: LazyLock<String> = LazyLock::new(|| format!("{:08x}", Uuid::new_v4().as_fields().0));
+
+/// `embermesh __scenario http|tcp|worker [BEATS]`.
+pub(crate) fn serve(mut args: impl Iterator<Item = String>) -> ExitCode {
+    let workload = args.next().unwrap_or_default();
+    let beating = args.next().map(|file| thread::spawn(move || beats::keep_beating(file.as_ref(), &PROCESS)));
+    if workload == "http" {
+        return service::serve(respond);
+    } else if workload == "tcp" {
+        let volume: &Path = PathBuf::from(env::var_os(VOLUME).unwrap_or_default()).leak();
+        return service::accept(|stream| counter::answer_connection(stream, volume, &PROCESS));
+    }
+    if let Some(Ok(Err(error))) = beating.map(JoinHandle::join) {
+        eprintln!("error: the worker can't write its beats: {error}");
+    }
+    ExitCode::FAILURE
 }
 
-/// The `exec` of a service that counts its calls in a volume.
-pub(super) fn counter_exec() -> anyhow::Result<Value> {
-    let mut exec = service::exec(COMMAND)?;
-    exec["service"]["volume"] = json!({});
-    Ok(exec)
+/// A path that is no script is a readiness probe.
+fn respond(request: Request<Body>) -> Response<Body> {
+    match (request.uri().path(), env::var_os(VOLUME)) {
+        (counter::PATH, Some(volume)) => counter::response(volume.as_ref(), &PROCESS),
+        (path, _) => Script::of_path(path).map(Script::response).unwrap_or_default(),
+    }
+}
+
+/// The `exec` of a service that this program plays. It beats into the report, if there is one.
+pub(super) fn exec(action: &Action, report: Option<&Path>) -> anyhow::Result<Value> {
+    let settings = action.own_service();
+    let workload = match settings.workload() {
+        Workload::Http => "http",
+        Workload::Tcp => "tcp",
+        Workload::Worker => "worker",
+    };
+    let beats = report.and_then(|report| beats::file(report, action)).map(path::absolute).transpose()?;
+    let beats = beats.map(|file| shell_word(&file)).unwrap_or_default();
+    service::exec_with(&format!("{COMMAND} {workload} {beats}"), settings)
 }
 
 /// Moves the service's volume to the client's node.
@@ -74,6 +102,9 @@ pub(crate) async fn call(client: &Client, action: &Action, script: Script) -> En
         tokio::spawn(fetch_volume(client.clone(), action.clone()));
     }
     let called = async {
+        if action.tcp {
+            return ask_by_tcp(client, action).await;
+        }
         let sender = match connect(client).await {
             Ok(sender) => sender,
             Err(error) => return (Outcome::Unreached, error.to_string()),
@@ -115,6 +146,17 @@ async fn last_lines(client: &Client, action: &Action) -> String {
 async fn connect(client: &Client) -> anyhow::Result<SendRequest<Body>> {
     let status = client.send(Method::GET, "/mesh/v1/status", None::<&()>, CALL_TIMEOUT).await?.ok()?.parse()?;
     service::connect(status).await
+}
+
+/// Connects as `forward` does.
+async fn ask_by_tcp(client: &Client, action: &Action) -> Ending {
+    let path = format!("/mesh/v1/namespaces/{}/forward?service={}", action.namespace(), action.name);
+    match client.upgrade(&path, FORWARD_PROTOCOL, Default::default(), CALL_TIMEOUT).await {
+        Ok(connection) => counter::ask_connection(connection).await,
+        Err(ClientError::Api { status, error, .. }) => unserved(status, error),
+        Err(error @ ClientError::Deadline { .. }) => (Outcome::Silent, error.to_string()),
+        Err(error) => (Outcome::Unreached, error.to_string()),
+    }
 }
 
 /// Calls this program's own server, for a write or for a stream.

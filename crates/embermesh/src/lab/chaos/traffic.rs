@@ -2,12 +2,14 @@
 //! is recorded, and each action writes notes of its runs.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use embermesh_chaos::beats;
 use embermesh_chaos::evidence::{NOTES, Outcome, Record, Request, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::scenario::{Action, Scenario};
@@ -25,7 +27,7 @@ use super::services;
 use crate::commands::client::{Answer, Client, ClientError, encoded};
 use crate::commands::{CommandError, exec_of, public_server_exec};
 use crate::lab::harness::eventually;
-use crate::lab::local_mesh::{DEADLINE, LocalMesh, LocalNode, service};
+use crate::lab::local_mesh::{DEADLINE, LocalMesh, LocalNode};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(100);
@@ -49,6 +51,7 @@ struct Shared {
     actions: Vec<Action>,
     /// The file for the actions' notes, if they can reach it.
     notes: Option<PathBuf>,
+    report: PathBuf,
     /// How long after its call a record is awaited, even if the traffic has stopped.
     record_patience: Duration,
     next: AtomicU64,
@@ -82,6 +85,7 @@ impl Traffic {
             nodes: mesh.nodes.iter().map(|node| (node.id.clone(), node.client.clone())).collect(),
             actions: scenario.actions(),
             notes: stage.lacks_notes(scenario).is_none().then(|| folder.join(NOTES)),
+            report: folder.to_owned(),
             // A running mesh has other people's calls too, so its queues can't tell when ours have ended.
             record_patience: if stage == Stage::RunningMesh { CALL_TIMEOUT } else { Duration::ZERO },
             next: AtomicU64::new(1),
@@ -128,11 +132,12 @@ impl Traffic {
 
 /// Registers the actions and waits until every node knows them. With Docker, each node must also answer a call.
 /// Otherwise a container fault could be due while the image is still being imported.
-pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario) -> anyhow::Result<()> {
+pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario, report: &Path) -> anyhow::Result<()> {
     let (actions, limits) = (scenario.actions(), &scenario.workload.limits);
     let Some(first) = mesh.nodes.first() else { bail!("the mesh has no node") };
     for action in &actions {
-        put(&first.client, action).await.with_context(|| format!("action `{}`", action.name))?;
+        beats::file(report, action).map(File::create).transpose().context("the report can't be written")?;
+        put(&first.client, action, Some(report)).await.with_context(|| format!("action `{}`", action.name))?;
         for node in &mesh.nodes {
             let known =
                 eventually(DEADLINE, async || node.client.get(&(path(action) + "?code=false")).await.is_ok()).await;
@@ -164,11 +169,10 @@ pub(super) fn own_exec(action: &Action) -> Result<Option<Value>, CommandError> {
     }
 }
 
-pub(crate) async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
+pub(crate) async fn put(client: &Client, action: &Action, report: Option<&Path>) -> anyhow::Result<()> {
     let exec = match own_exec(action)? {
         Some(exec) => exec,
-        None if action.volume.is_some() => services::counter_exec()?,
-        None if action.streams.is_some() => service::exec(services::COMMAND)?,
+        None if action.is_own_service() => services::exec(action, report)?,
         None => json!({"kind": "builtin:1", "main": "note"}),
     };
     let Action { concurrency, memory_mb, timeout, instances, .. } = action;
@@ -237,7 +241,7 @@ impl TrafficHandle {
             self.shared.actions.iter().find(|action| name == Some(&action.name)).context("there is no such action")?;
         let client = &self.shared.nodes[node].1;
         if action.volume.is_none() {
-            return put(client, action).await;
+            return put(client, action, Some(&self.shared.report)).await;
         }
         // A deployment that changes nothing would keep its revision.
         let restart = format!("/mesh/v1/namespaces/{}/restart/{}", action.namespace(), action.name);
@@ -289,7 +293,9 @@ impl Shared {
         let ((id, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
         self.counts.made.fetch_add(1, Ordering::Relaxed);
         let mut request = Request::new(n, call, id, &action.name, since(self.began));
-        if action.is_service() {
+        if let Some(file) = beats::file(&self.report, action).filter(|_| action.worker) {
+            (request.outcome, request.said) = beats::ending(beats::is_recent(&file));
+        } else if action.is_service() {
             (request.outcome, request.said) =
                 services::call(client, action, Script { n, ms: call.ms, reader: call.reader }).await;
         } else {
@@ -469,7 +475,7 @@ mod tests {
         mesh.nodes[0].client = server.client(CALL_TIMEOUT);
         let mut scenario = Scenario::calm(Span::ms(1), 0);
         scenario.workload.actions.truncate(1);
-        prepare(&mesh, &scenario).await.unwrap();
+        prepare(&mesh, &scenario, mesh.folder()).await.unwrap();
         let calls = server.received().iter().filter(|request| request.line.starts_with("POST")).count();
         assert_eq!(calls, 3);
     }

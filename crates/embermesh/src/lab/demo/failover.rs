@@ -31,7 +31,7 @@ async fn play(mesh: &mut LocalMesh) -> anyhow::Result<String> {
     mesh.start().await?;
     let namespace = Some("guest".to_owned());
     let service = Action { name: "counter".to_owned(), namespace, volume: Some(Moves::default()), ..Action::default() };
-    traffic::put(&mesh.nodes[0].client, &service).await?;
+    traffic::put(&mesh.nodes[0].client, &service, None).await?;
     services::fetch_volume(mesh.nodes[0].client.clone(), service.clone()).await?;
     for _ in 0..WRITES {
         write(&mesh.nodes[1], &service).await.context("a write has failed")?;

@@ -16,7 +16,7 @@ pub(super) async fn show(mesh: &LocalMesh) -> anyhow::Result<String> {
     let [first, second] = [&mesh.nodes[0], &mesh.nodes[1]];
     let namespace = Some("guest".to_owned());
     let service = Action { name: NAME.to_owned(), namespace, volume: Some(Moves::default()), ..Action::default() };
-    traffic::put(&first.client, &service).await?;
+    traffic::put(&first.client, &service, None).await?;
     services::fetch_volume(first.client.clone(), service.clone()).await?;
 
     let mut writes = 0;

@@ -45,6 +45,7 @@ impl Adoption for SimulatedEngine {
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
         let mut table = self.table();
         let mut container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        container.leased_until = self.start_keeper(&spec);
         container.pages.shown = spec.memory_use;
         let runs = container.runs.len();
         if container.paused_by_absence.is_some() {

@@ -40,9 +40,19 @@ pub(super) struct Container {
     pub(super) paused_by_absence: Option<bool>,
     /// When its agent first asked for its removal.
     pub(super) doomed_at: Option<Duration>,
+    /// Only for a single service.
+    pub(super) leased_until: Option<Duration>,
 }
 
 impl Container {
+    pub(super) fn is_frozen(&self, now: Duration) -> bool {
+        self.leased_until.is_some_and(|until| until <= now)
+    }
+
+    pub(super) fn is_running(&self, now: Duration) -> bool {
+        self.ready && !self.paused && !self.is_frozen(now)
+    }
+
     pub(super) fn held_mb(&self) -> u64 {
         let grows = self.runs.iter().any(|run| run.body.value.grows);
         let wanted_mb = self.paused_mb + if grows { self.kind.1 / 2 } else { 0 };

@@ -46,6 +46,7 @@ impl Engine for SimulatedEngine {
             }
             table.started += 1;
             let container = Container {
+                leased_until: self.start_keeper(&spec),
                 namespace: spec.namespace,
                 action: spec.action,
                 revision: spec.revision,

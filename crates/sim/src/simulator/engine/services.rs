@@ -1,5 +1,7 @@
 //! Requests and connections to simulated services.
 
+use std::path::PathBuf;
+
 use async_trait::async_trait;
 use embermesh_chaos::counter;
 use embermesh_chaos::stream::Script;
@@ -10,14 +12,17 @@ use embermesh_http::exec::Command;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{Request, Response};
+use tokio::io::{AsyncBufReadExt as _, BufReader, DuplexStream};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use super::SimulatedEngine;
+use super::{POLL_EVERY, SimulatedEngine};
 use crate::simulator::stack;
 
 #[async_trait]
 impl Services for SimulatedEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.await_lease(id).await;
         let table = self.table();
         let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
         if let Some(folder) = container.volume.as_ref().and_then(|volume| volume.folders.last()) {
@@ -31,11 +36,15 @@ impl Services for SimulatedEngine {
     }
 
     async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        self.await_lease(id).await;
         let table = self.table();
         let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
         container.judge_arrival(id, "a connection", "").into_iter().for_each(|wrong| self.observer.fail(wrong));
         let (near, far) = tokio::io::duplex(64);
-        tokio::spawn(stack::answer(self.clone(), id.to_owned(), far, self.observer.clone()));
+        match container.volume.as_ref().and_then(|volume| volume.folders.last()) {
+            Some(folder) => drop(tokio::spawn(self.clone().count(id.to_owned(), folder.clone(), far))),
+            None => drop(tokio::spawn(stack::answer(self.clone(), id.to_owned(), far, self.observer.clone()))),
+        }
         Ok(Box::new(near))
     }
 
@@ -60,6 +69,17 @@ impl Services for SimulatedEngine {
 
     /// A simulated program has nothing to finish.
     async fn stop(&self, _: &str, _: bool) {}
+}
+
+impl SimulatedEngine {
+    async fn count(self, id: String, folder: PathBuf, connection: DuplexStream) -> Option<()> {
+        let mut connection = BufReader::new(connection);
+        connection.fill_buf().await.ok()?;
+        while self.is_paused(Some(&id))? {
+            sleep(POLL_EVERY).await;
+        }
+        counter::answer_connection(connection, &folder, &id).await.ok()
+    }
 }
 
 /// Breaks the body off when its container ends.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use embermesh_chaos::beats;
 use embermesh_chaos::evidence::{Outcome, Record, Request};
 use embermesh_chaos::load::Call;
 use embermesh_chaos::scenario::Action;
@@ -128,6 +129,11 @@ fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<An
     if action.moves_volume(n) {
         let action = action.clone();
         world.begin(call.node, async move |node| streams::fetch_volume(&node, action.namespace(), &action.name).await);
+    }
+    if action.worker {
+        let runs =
+            (0..world.nodes()).flat_map(|node| world.engine(node).instances(&action.name)).any(|it| it.is_running);
+        return world.begin(call.node, async move |_| Answer::Stream(beats::ending(runs)));
     }
     if action.is_service() {
         let (action, script) = (action.clone(), Script { n, ms: call.ms, reader: call.reader });

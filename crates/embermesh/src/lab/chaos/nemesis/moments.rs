@@ -34,7 +34,9 @@ impl Nemesis {
             };
             let has_sprung = match trap.then {
                 Halt::Kill => {
-                    node.down = exit.and_then(|status| status.signal()) == Some(Signal::SIGKILL as i32);
+                    if exit.and_then(|status| status.signal()) == Some(Signal::SIGKILL as i32) {
+                        node.note_kill(agent, fault);
+                    }
                     node.down
                 }
                 Halt::Stop => {
