@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{DEPLOY, Site};
+use crate::support::faults::{cut, heal};
 use crate::support::{Plan, SOON, at_once, soon, until, within};
 
 /// How long a service has to be idle before it moves.
@@ -85,4 +86,18 @@ fn after_an_undrain_idle_services_move_with_their_data_and_a_busy_one_stays() {
     moved.sort();
     assert!(moved[0].contains("kept") && moved[1].contains("plain"), "{moved:?}");
     assert_eq!(site.count_of("kept"), "2");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_node_that_returns_from_a_partition_and_one_that_joins_get_their_share_of_the_idle_services() {
+    let mut site = Site::start(Plan::nodes(3).arg("--enable-fault-injection"));
+    ["n1", "n2"].into_iter().for_each(|peer| cut(&site.mesh[3], peer, true, true));
+    until("n3 counts as dead", || site.mesh.sees(1, "n3", "dead") && site.mesh.sees(2, "n3", "dead"));
+    (0..4).for_each(|nth| site.deploy_as(&format!("plain{nth}"), ""));
+    assert_eq!(site.containers_by_node(), [2, 2, 0]);
+
+    heal(&site.mesh);
+    site.mesh.add("n4");
+    within(IDLE + SOON, "two have moved", || (site.containers_by_node() == [1; 4]).then_some(()));
 }
