@@ -47,7 +47,7 @@ fn no_single_service_runs_twice_and_no_write_is_lost_through_a_stop_power_cuts_a
         assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
     }
     let history = |id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap();
-    assert!(["n1", "n2", "n3"].map(history).concat().contains("volume_taken"), "{said}");
+    assert!(["n1", "n3"].map(history).concat().contains(r#""volume_taken":{"giver":"n2"}"#), "{said}");
 }
 
 /// Runs it, and expects exactly the violations that it names.

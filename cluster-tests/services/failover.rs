@@ -193,6 +193,21 @@ fn a_node_that_was_cut_off_is_not_thawed_although_its_heir_has_no_folder_any_mor
 
 #[test]
 #[ignore = "needs Python"]
+fn a_node_that_was_cut_off_is_not_thawed_after_its_volume_was_recovered() {
+    let site = Site::beating(trio(), "--volume --require node=n1");
+    let holder = site.await_complete_copy(1);
+    site.isolate(1);
+    until("its service is frozen", || site.mesh[1].log().contains("has lost its majority"));
+    until("the node counts as dead", || site.mesh.sees(holder, "n1", "dead"));
+    site.run_at(holder, "embermesh volume recover web --yes");
+    let beats = site.beats().len();
+    heal(&site.mesh);
+    until("the frozen one has gone", || site.mesh[1].containers().is_empty());
+    assert_eq!(site.beats().len(), beats);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_write_that_follows_the_loss_of_the_holder_is_answered_and_keeps_that_copy_from_a_takeover() {
     let mut site = Site::beating(trio(), "--volume");
     let holder = site.await_complete_copy(1);

@@ -144,7 +144,7 @@ pub enum Mutation {
     VoidSealCounts,
     /// An heir whose folder has gone tells the former primary that it has not taken the volume.
     HeirForgetsTakeover,
-    /// A node that has booted serves its volumes before it has asked where their services are.
+    /// A node that has booted, or was cut off, serves its volumes before it has asked where their services are.
     RestoredDiskTrusted,
     /// A keeper lets its single service run for good.
     KeeperLeaseNeverEnds,

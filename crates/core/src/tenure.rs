@@ -39,13 +39,14 @@ pub struct Tenure {
     timing: Timing,
     now: Time,
     is_needed: bool,
-    is_disk_in_doubt: bool,
     /// The other members, and whether each is live.
     peers: BTreeMap<NodeId, bool>,
     promises: BTreeMap<NodeId, Promised>,
     valid_until: Time,
     /// Rises with each tenure that begins after a gap.
     term: u64,
+    /// The last term in which this node knows where its volumes are.
+    certain_term: u64,
     /// The last stamp that this node has given out, and the last one that it has voided.
     stamp: Stamp,
     voided: Stamp,
@@ -125,11 +126,11 @@ impl Tenure {
             timing,
             now,
             is_needed: true,
-            is_disk_in_doubt: false,
             peers: BTreeMap::new(),
             promises,
             valid_until: Time::default(),
             term: 0,
+            certain_term: 1,
             stamp,
             voided: stamp,
             takeovers: BTreeMap::new(),
@@ -153,7 +154,7 @@ impl Tenure {
         self.absent.retain(|peer| peers.get(peer) == Some(&false));
         self.voter.follow(&self.own, peers, self.now + self.timing.kept_us);
         // The silence of others says nothing to a node that is cut off. So the restart of a switch moves no service.
-        if !self.is_needed || !self.sees_majority() {
+        if !self.is_needed || !self.is_majority(1 + self.voters().count()) {
             self.voter.extend_all(self.now + self.timing.kept_us);
         }
         if !self.is_needed {
@@ -176,28 +177,28 @@ impl Tenure {
     }
 
     pub fn valid_until(&self) -> Option<Time> {
-        let is_withheld = self.is_needed && self.is_disk_in_doubt && !on(Mutation::RestoredDiskTrusted);
-        (self.now < self.valid_until && !is_withheld).then_some(self.valid_until)
+        (self.now < self.valid_until && self.doubted_term().is_none()).then_some(self.valid_until)
     }
 
-    /// This node has booted with volumes. Its disk may have been restored to a time before a failover that no voter tells of
-    /// any more, so it has no tenure until [`Tenure::on_places`].
+    /// This node has booted, perhaps from a restored disk. So its first tenure follows a gap too.
     pub fn doubt_disk(&mut self) {
-        self.is_disk_in_doubt = true;
+        self.certain_term = 0;
     }
 
-    pub fn is_disk_in_doubt(&self) -> bool {
-        self.is_disk_in_doubt
+    /// No voter tells of a recovery, nor of a takeover that a restored disk has forgotten. So a tenure that follows a gap counts
+    /// only once a majority has said where the services of this node's volumes are.
+    pub fn doubted_term(&self) -> Option<u64> {
+        let is_doubted = self.certain_term < self.term && !on(Mutation::RestoredDiskTrusted);
+        (self.is_needed && self.now < self.valid_until && is_doubted).then_some(self.term)
     }
 
-    /// So many peers have said where the services of this node's volumes are.
-    pub fn on_places(&mut self, peers: usize) {
-        self.is_disk_in_doubt &= !self.is_majority(1 + peers);
+    /// Whether the answers of so many peers are enough for that. A voter that is bound to this node has stopped.
+    pub fn has_heard_enough(&self, peers: usize) -> bool {
+        self.is_majority(1 + peers + self.promises.values().filter(|it| it.stay == Stay::Bound).count())
     }
 
-    /// Whether the live members are a majority.
-    pub fn sees_majority(&self) -> bool {
-        self.is_majority(1 + self.voters().count())
+    pub fn end_doubt(&mut self, term: u64) {
+        self.certain_term = term.max(self.certain_term);
     }
 
     /// The live members, which get each message.

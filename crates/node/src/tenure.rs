@@ -39,6 +39,8 @@ pub(crate) struct Tenures {
     timing: Timing,
     /// A mesh without single services sends no renewals.
     is_wanted: AtomicBool,
+    /// Since when this node has renewed its tenure in vain.
+    refused_since: Mutex<Option<Instant>>,
     /// Rung for a renewal that can't wait for its period.
     due: Notify,
     /// Marked with each period, and with each change that decides whether a container may run.
@@ -85,6 +87,7 @@ impl Tenures {
             timing,
             // Only an answer releases this node from a bond.
             is_wanted: AtomicBool::new(!saved.bonds.is_empty()),
+            refused_since: Mutex::default(),
             due: Notify::new(),
             turns: watch::Sender::new(()),
             answers: watch::Sender::new(()),
@@ -105,6 +108,8 @@ impl Tenures {
             self.tick();
             let (is_needed, is_held) = self.look(|tenure| (tenure.is_needed(), tenure.valid_until().is_some()));
             let renews = is_needed && self.is_wanted.load(Ordering::Relaxed);
+            let since = *self.refused_since.lock();
+            *self.refused_since.lock() = (renews && !is_held).then(|| since.unwrap_or_else(Instant::now));
             if renews {
                 let tenures = self.clone();
                 self.context.lifecycle().for_one_call(async move { tenures.renew(tenures.call_timeout()).await });
@@ -144,10 +149,11 @@ impl Tenures {
     pub(crate) fn change<T>(&self, with: impl FnOnce(&mut Tenure, Time) -> T) -> T {
         let mut told = self.told.lock();
         let mut tenure = self.state.lock();
-        let contests = tenure.contests().count();
+        let doubts = |tenure: &Tenure| (tenure.contests().count(), tenure.doubted_term());
+        let before = doubts(&tenure);
         let outcome = with(&mut tenure, self.context.driver().clock.now());
         let status = tenure.status();
-        let is_turn = status != *told || contests != tenure.contests().count();
+        let is_turn = status != *told || before != doubts(&tenure);
         drop(tenure);
         if status != *told {
             match (&*told, &status) {

@@ -296,11 +296,13 @@ impl World {
         if self.rng.below(4) > 0 {
             return;
         }
-        if self.agent(node).tenure.is_disk_in_doubt() {
+        if let Some(term) = self.agent(node).tenure.doubted_term() {
             let answers = |peer: &usize| self.reaches(node, *peer) && self.reaches(*peer, node);
             let peers = Vec::from_iter((0..self.hosts.len()).filter(answers));
             peers.iter().for_each(|peer| self.look_up(node, *peer));
-            self.agent(node).tenure.on_places(peers.len());
+            if self.agent(node).tenure.has_heard_enough(peers.len()) {
+                self.agent(node).tenure.end_doubt(term);
+            }
         }
         let Disk { title: Some(title), published, .. } = self.hosts[node].disk.clone() else { return };
         let at_primary = &self.hosts[number(&published.node)].disk.title;

@@ -10,6 +10,8 @@ struct Mesh {
     ledgers: Vec<Ledger>,
     /// These nodes reach nobody.
     cut_off: BTreeSet<usize>,
+    /// Otherwise a node has nothing to ask after a gap.
+    has_volumes: bool,
 }
 
 fn id(node: usize) -> NodeId {
@@ -19,7 +21,13 @@ fn id(node: usize) -> NodeId {
 impl Mesh {
     fn of(nodes: usize) -> Self {
         let ledgers = vec![Ledger::default(); nodes];
-        let mut mesh = Self { now: Time::default(), nodes: vec![None; nodes], ledgers, cut_off: BTreeSet::new() };
+        let mut mesh = Self {
+            now: Time::default(),
+            nodes: vec![None; nodes],
+            ledgers,
+            cut_off: BTreeSet::new(),
+            has_volumes: false,
+        };
         (0..nodes).for_each(|node| mesh.boot(node));
         mesh.run(20);
         mesh
@@ -67,6 +75,9 @@ impl Mesh {
                 for voter in live {
                     let promise = self.at(voter).on_renewal(now, &renewal, true).unwrap();
                     self.at(node).on_promise(now, &id(voter), (&renewal, now), &promise);
+                }
+                if let Some(term) = self.at(node).doubted_term().filter(|_| !self.has_volumes) {
+                    self.at(node).end_doubt(term);
                 }
             }
         }
@@ -219,13 +230,21 @@ fn a_voter_that_has_restarted_abstains_until_it_has_heard_the_primary() {
 }
 
 #[test]
-fn a_node_that_has_booted_with_volumes_has_no_tenure_until_a_majority_has_said_where_they_are() {
+fn a_tenure_after_a_boot_or_a_gap_counts_only_once_a_majority_has_said_where_the_volumes_are() {
     let mut mesh = Mesh::of(5);
+    mesh.cut_off.insert(1);
+    mesh.run(20);
+    mesh.cut_off.clear();
+    mesh.has_volumes = true;
     mesh.boot(0);
     mesh.at(0).doubt_disk();
     mesh.run(2);
-    mesh.at(0).on_places(1);
-    assert!(!mesh.holds(0));
-    mesh.at(0).on_places(2);
-    assert!(mesh.holds(0));
+    for node in [0, 1] {
+        assert!(!mesh.holds(node) && !mesh.at(node).has_heard_enough(1) && mesh.at(node).has_heard_enough(2));
+        let term = mesh.at(node).doubted_term().unwrap();
+        mesh.at(node).end_doubt(term - 1);
+        assert!(!mesh.holds(node), "those answers are older than the gap");
+        mesh.at(node).end_doubt(term);
+        assert!(mesh.holds(node));
+    }
 }

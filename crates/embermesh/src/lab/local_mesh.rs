@@ -306,6 +306,7 @@ impl LocalNode {
 
     /// Has the agent start again in its process, and waits until it has.
     pub(crate) async fn reload(&self) -> anyhow::Result<()> {
+        eventually(DEADLINE, async || self.status().await.is_ok_and(|it| it.ready)).await;
         let before = self.status().await?.epoch;
         kill(Pid::from_raw(self.pid().context("the agent is not running")?.cast_signed()), Signal::SIGUSR2)?;
         let is_back = eventually(DEADLINE, async || self.status().await.is_ok_and(|it| it.epoch != before)).await;

@@ -155,7 +155,7 @@ impl Mesh for Service {
 
     async fn takeover(&self, request: Request<v1::TakeoverRequest>) -> Reply<v1::TakeoverReply> {
         let takeover = tenure_wire::takeover(&self.authorized(request)?)?;
-        if takeover.primary == *self.node.context.id() {
+        if takeover.primary == *self.node.context.id() && self.node.tenures.right().until.is_some() {
             return Err(Status::aborted("the primary lives"));
         }
         let ballot = self.node.tenures.on_takeover(&takeover).await;

@@ -425,6 +425,7 @@ impl Node {
         lifecycle.until_stopped(parts.volumes.clone().tend());
         lifecycle.until_stopped(parts.volumes.clone().stand_by());
         lifecycle.until_stopped(parts.volumes.clone().settle_contests());
+        lifecycle.until_stopped(parts.volumes.clone().confirm_places());
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
             lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener, port_80))));

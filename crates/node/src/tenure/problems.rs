@@ -16,6 +16,7 @@ impl Tenures {
         }
         let (status, heirs) =
             self.look(|it| (it.status(), Vec::from_iter(it.contests().map(|(heir, _)| heir.clone()))));
+        let is_long_refused = self.refused_since.lock().is_some_and(|since| since.elapsed() > self.patience());
         let now = self.context.driver().clock.now();
         self.context.driver().look(|core| {
             let members = core.quotas().members();
@@ -31,6 +32,11 @@ impl Tenures {
             if status == Status::Lapsed && away.len() >= members.live().count() {
                 let found = "so it has no majority. Its services with a volume or one instance are frozen";
                 problems.push(problem(format!("this node does not reach {}, {found}", list(&away, ", ")), &away));
+            } else if is_long_refused {
+                problems.push(Problem {
+                    found: "no majority answers this node's calls in time, so its services with a volume or one instance are frozen".to_owned(),
+                    mend: "check its links to its peers, in both directions, and their load".to_owned(),
+                });
             } else if !unaccounted.is_empty() {
                 let found = "may still run services with one instance, so none without a volume starts here";
                 problems.push(problem(format!("{} {found}", list(&unaccounted, " and ")), &unaccounted));

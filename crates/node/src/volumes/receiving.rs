@@ -156,7 +156,7 @@ impl Volumes {
             service = volume.marker.service,
             "an operator has recovered a volume from its copy"
         );
-        self.tended(&key.id, |it| it.pace = Default::default());
+        self.tended(&key.id, |it| (it.pace, it.heir) = Default::default());
         self.publish(&volume).await?;
         self.pass_on_if_draining(key);
         Ok(())

@@ -1,4 +1,4 @@
-//! While a node was away, a copy may have been recovered, or its disk restored from an old snapshot. So it asks before any start.
+//! While a node was away, a copy may have been recovered, or its disk restored from an old snapshot. So it asks before any start or thaw.
 //!
 //! With three members or more, a majority tells of each takeover, and where each service is. A smaller mesh has to hear from the holder of the copy itself.
 
@@ -14,13 +14,14 @@ use embermesh_core::tenure::Tenure;
 use embermesh_core::volume::{Role, Title};
 use embermesh_host::data_dir::remove_durably;
 use embermesh_proto::v1::volume_request::Step;
-use embermesh_store::volumes::{Marker, StoredVolume};
+use embermesh_store::volumes::StoredVolume;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::CALL_TIMEOUT;
+use super::mounter::Folder;
 use super::{Error, VolumeKey, Volumes};
 use crate::peers::protocol::Feature;
 
@@ -51,8 +52,9 @@ impl Volumes {
                 primaries.extend(turn.map(|turn| (volume, turn)));
             }
         }
-        let has_just_served = !self.index().all().is_empty() && self.take_restart_marker().await;
-        if !has_just_served && !primaries.is_empty() {
+        let has_volumes = !self.index().all().is_empty();
+        let has_just_served = has_volumes && self.take_restart_marker().await;
+        if has_volumes && !has_just_served {
             self.tenures.change(|tenure, _| tenure.doubt_disk());
         }
         self.are_checked.store(has_just_served, Ordering::Relaxed);
@@ -61,19 +63,9 @@ impl Volumes {
 
     pub(crate) async fn check_primaries(self: Arc<Self>, Unchecked { primaries, has_just_served }: Unchecked) {
         let volumes = &self;
-        let services = Vec::from_iter(primaries.iter().map(|(volume, _)| volume.marker.clone()));
-        let holders = BTreeSet::from_iter(primaries.iter().filter_map(|it| Some(it.0.title.copy.clone()?.node)));
-        let stamp = self.tenures.next_stamp();
-        // Like tenures, this wait begins once all members are upgraded, so an upgrade stops no service.
-        let awaits_holders = !has_just_served && self.membership.check_all_know(Feature::Tenures).is_ok();
-        self.tenures.change(|tenure, _| {
-            if !tenure.is_needed() && awaits_holders {
-                holders.iter().for_each(|holder| tenure.contest(holder, stamp));
-            }
-        });
         let heard_by = Instant::now() + 2 * PATIENCE;
-        self.ask_for_places(&services).await;
         let check = |(volume, turn): (StoredVolume, OwnedMutexGuard<()>)| async move {
+            volumes.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
             if let Some(copy) = &volume.title.copy {
                 while !volumes.membership.peers().is_live(&copy.node) && Instant::now() < heard_by {
                     sleep(LOOK_EVERY).await;
@@ -84,25 +76,52 @@ impl Volumes {
             timeout(PATIENCE, join_all(checks)).await.ok();
             drop(turn);
         };
-        let ask_until_answered = async {
-            let mut turns = self.tenures.turns();
-            while self.tenures.look(Tenure::is_disk_in_doubt) && turns.changed().await.is_ok() {
-                if self.tenures.look(Tenure::sees_majority) {
-                    self.ask_for_places(&services).await;
-                }
+        let holders =
+            BTreeSet::from_iter(primaries.iter().filter_map(|it| Some(it.0.title.copy.as_ref()?.node.clone())));
+        let stamp = self.tenures.next_stamp();
+        // Like tenures, this wait begins once all members are upgraded, so an upgrade stops no service.
+        let awaits_holders = !has_just_served && self.membership.check_all_know(Feature::Tenures).is_ok();
+        self.tenures.change(|tenure, _| {
+            if !tenure.is_needed() && awaits_holders {
+                holders.iter().for_each(|holder| tenure.contest(holder, stamp));
             }
-        };
-        let check_all = async {
-            stream::iter(primaries).for_each_concurrent(CHECKS_AT_ONCE, check).await;
-            self.are_checked.store(true, Ordering::Relaxed);
-        };
-        tokio::join!(check_all, ask_until_answered);
+        });
+        stream::iter(primaries).for_each_concurrent(CHECKS_AT_ONCE, check).await;
+        self.are_checked.store(true, Ordering::Relaxed);
     }
 
-    async fn ask_for_places(&self, services: &[Marker]) {
-        let asked = Vec::from_iter(services.iter().map(|it| self.actions.look_up_at_peers(&it.namespace, &it.service)));
-        let answers: Vec<_> = stream::iter(asked).buffer_unordered(CHECKS_AT_ONCE).collect().await;
-        self.tenures.change(|tenure, _| tenure.on_places(answers.into_iter().min().unwrap_or_default()));
+    /// Ends the doubt with which a tenure begins after a gap. The volumes that have moved on are lost by then.
+    pub(crate) async fn confirm_places(self: Arc<Self>) {
+        let mut turns = self.tenures.turns();
+        let (mut asked_term, mut unconfirmed) = (0, Vec::new());
+        while turns.changed().await.is_ok() {
+            let Some(term) = self.tenures.look(Tenure::doubted_term) else { continue };
+            if asked_term != term {
+                (asked_term, unconfirmed) = (term, self.index().all());
+                unconfirmed.retain(|folder| folder.volume.title.is_primary_at(self.context.id()));
+            }
+            let asked = Vec::from_iter(unconfirmed.drain(..).map(|folder| self.confirm_place(folder)));
+            let answers: Vec<_> = stream::iter(asked).buffer_unordered(CHECKS_AT_ONCE).collect().await;
+            unconfirmed.extend(answers.into_iter().flatten());
+            if unconfirmed.is_empty() {
+                self.tenures.change(|tenure, _| tenure.end_doubt(term));
+            }
+        }
+    }
+
+    /// Returns the folder if too few peers have answered.
+    async fn confirm_place(self: &Arc<Self>, folder: Arc<Folder>) -> Option<Arc<Folder>> {
+        let volume = &folder.volume;
+        let answers = self.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
+        if !self.tenures.look(|tenure| tenure.has_heard_enough(answers)) {
+            return Some(folder);
+        }
+        if !self.is_primary(volume) {
+            self.mounter.seals.gate_of(volume).lose();
+        } else if let Some(copy) = volume.title.copy.as_ref().filter(|it| self.membership.peers().is_live(&it.node)) {
+            timeout(PATIENCE, self.check_against(volume, &copy.node)).await.ok();
+        }
+        None
     }
 
     /// Returns whether it is recent.
@@ -118,7 +137,7 @@ impl Volumes {
 
     /// Spares the next agent, which follows at once, the wait for a holder that is down.
     pub(crate) async fn note_restart(&self) {
-        let is_in_doubt = |it: &Tenure| it.contests().next().is_some() || it.is_needed() && it.is_disk_in_doubt();
+        let is_in_doubt = |it: &Tenure| it.contests().next().is_some() || it.valid_until().is_none();
         let is_certain = self.are_checked.load(Ordering::Relaxed) && !self.tenures.look(is_in_doubt);
         if is_certain && !self.index().all().is_empty() {
             let (marker, now_ms) = (self.restart_marker(), self.context.wall_ms());

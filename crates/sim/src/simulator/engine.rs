@@ -66,7 +66,7 @@ pub(super) struct Instance {
     /// It has not run since it outlived an agent, or its removal is stuck, so no permit counts it.
     pub(super) is_out_of_control: bool,
     pub(super) is_running: bool,
-    /// It needs no lease, or has one.
+    /// It has an agent, and a lease if it needs one.
     pub(super) may_run: bool,
 }
 
@@ -118,7 +118,7 @@ impl SimulatedEngine {
         let instance = |(id, container): (&String, &Container)| Instance {
             id: id.clone(),
             is_running: container.is_running(table.now),
-            may_run: !container.is_frozen(table.now),
+            may_run: !container.has_outlived_agent && !container.is_frozen(table.now),
             is_out_of_control: container.has_outlived_agent
                 || container.paused_by_absence.is_some()
                 || container.doomed_at.is_some_and(|at| table.now >= at + STUCK_AFTER),

@@ -40,7 +40,7 @@ impl InstanceLimit {
         if let Some(many) = all.windows(2).find(|two| self.has_volume && two[0].0 == two[1].0) {
             return Err(self.violation(many));
         }
-        all.retain(|(_, instance)| !instance.is_out_of_control);
+        all.retain(|(_, instance)| if self.has_volume { instance.may_run } else { !instance.is_out_of_control });
         // A node with a new disk has forgotten the members.
         let is_mesh_whole = !self.tolerance.is_zero() && !world.has_lost_disk() && !self.has_volume;
         if let Some(many) = all.windows(self.most + 1).find(|many| is_mesh_whole || many[0].0 == many[self.most].0) {

@@ -54,7 +54,9 @@ fn fail_over(seeds: Range<u64>) {
         }
         let histories = fs::read_dir(report.folder().join("history")).unwrap();
         let histories = String::from_iter(histories.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()));
-        assert!(histories.contains(r#""volume_taken":{"giver":"n1"}"#), "seed {seed}");
+        for giver in ["n1", "n2"] {
+            assert!(histories.contains(&format!(r#""volume_taken":{{"giver":"{giver}"}}"#)), "seed {seed}: {giver}");
+        }
     }
 }
 
