@@ -78,8 +78,9 @@ def get(port: int, path: str, host: str = "127.0.0.1") -> tuple[int, str]:
 class Node:
     """An agent with a program file of its own, as if it had its own host."""
 
-    def __init__(self, folder: Path, name: str, program: Path) -> None:
+    def __init__(self, folder: Path, name: str, program: Path, *options: str) -> None:
         self.name = name
+        self.options = options
         self.folder = folder / name
         self.folder.mkdir()
         self.program = self.folder / "embermesh"
@@ -91,8 +92,8 @@ class Node:
     def running(self, *command: str) -> Iterator[None]:
         ports = {"api": self.api, "ingress": self.ingress, "mesh": self.mesh}
         options = [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
-        options += [f"--node-id={self.name}", f"--data-dir={self.folder / 'data'}", "--engine=both", "--memory=1GiB"]
-        line = [str(self.program), *command, "--foreground", *options]
+        options += [f"--node-id={self.name}", f"--data-dir={self.folder / 'data'}"]
+        line = [str(self.program), *command, *options, *self.options]
         with subprocess.Popen(line, env=self.environment, stdout=subprocess.DEVNULL) as self.agent:
             try:
                 until(f"{self.name} is ready", self.is_ready)
@@ -138,6 +139,18 @@ class Node:
     def guards(self) -> object:
         """The ceilings show a mesh that has been taken for an old one too."""
         return self.json("status").get("missing_guards"), json.loads(get(self.api, "/")[1])["limits"]
+
+
+def form_mesh(nodes: list[Node], stack: ExitStack) -> None:
+    token = f"--token-file={nodes[0].folder / 'token'}"
+    stack.enter_context(nodes[0].running("init", "--foreground", f"--uses={len(nodes)}", token))
+    for node in nodes[1:]:
+        stack.enter_context(node.running("join", "--foreground", f"127.0.0.1:{nodes[0].mesh}", token))
+    await_mesh(nodes)
+
+
+def await_mesh(nodes: list[Node]) -> None:
+    until("the mesh has formed", lambda: all(len(node.live_epochs()) == len(nodes) for node in nodes))
 
 
 class Visitor:
@@ -272,12 +285,8 @@ def check(old: Path, new: Path, folder: Path, stack: ExitStack) -> None:
     code.mkdir()
     shutil.copy(HERE / "versions_app.py", code / "app.py")
     stack.enter_context(image())
-    nodes = [Node(folder, name, old) for name in ("n1", "n2", "n3")]
-    token = f"--token-file={folder / 'token'}"
-    stack.enter_context(nodes[0].running("init", "--uses=2", token))
-    for node in nodes[1:]:
-        stack.enter_context(node.running("join", f"127.0.0.1:{nodes[0].mesh}", token))
-    until("the mesh has formed", lambda: all(len(node.live_epochs()) == len(nodes) for node in nodes))
+    nodes = [Node(folder, name, old, "--engine=both", "--memory=1GiB") for name in ("n1", "n2", "n3")]
+    form_mesh(nodes, stack)
     deploy_apps(nodes, code)
 
     visitors = [Visitor(service, nodes) for service in PATHS]

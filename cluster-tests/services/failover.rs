@@ -354,7 +354,6 @@ mod deep {
         };
         let mut failovers = 0;
         for _ in 0..50 {
-            until("it serves", || note(site.try_count(1 + rng.below(3), 5)));
             let program = site.await_beats(1);
             let primary: usize = program[1..2].parse().unwrap();
             let is_sealed = rng.below(4) > 0;
@@ -383,9 +382,9 @@ mod deep {
                 _ => site.mesh[victim].signal(Signal::SIGCONT),
             }
             site.mesh.await_all_live();
+            until("it serves", || note(site.try_count(1 + rng.below(3), 5)));
             failovers += usize::from(site.await_beats(1)[..2] != program[..2]);
         }
-        until("it serves", || note(site.try_count(1, 5)));
         println!("{failovers} failovers, and {count} writes");
         assert!(failovers >= 5, "only {failovers} failovers");
     }
