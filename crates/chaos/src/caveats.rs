@@ -68,13 +68,7 @@ fn clocks(Evidence { scenario, run, faults, .. }: &Evidence) -> Option<Caveat> {
         beyond.join(" "),
         bound_ppm as f64 / 1e4
     );
-    let suspends = [
-        "L1b_beliefs_within_slots",
-        "L3_holder_stops_before_owner_frees",
-        "P1_containers_within_limits",
-        "P5_single_instance_never_runs_twice",
-        "V1_one_writer",
-    ];
+    let suspends = ["L1b_beliefs_within_slots", "L3_holder_stops_before_owner_frees", "P1_containers_within_limits"];
     let made = faults.iter().filter(|fault| fault.kind == Kind::Clock && fault.failed.is_none());
     let from_ms = made.map(|fault| fault.from_ms).min()?;
     (!beyond.is_empty()).then(|| Caveat { from_ms, ..Caveat::outside(says, &suspends) })

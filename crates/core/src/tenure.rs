@@ -291,10 +291,12 @@ impl Tenure {
         };
         let others = self.promises.iter().filter(|(voter, promised)| *voter != from && stays(promised));
         let is_spare = !self.is_needed || self.is_majority(1 + others.count());
+        // A bond stands in for its voter's word on where the volumes are.
+        let is_certain = self.doubted_term().is_none();
         let Some(promised) = self.promises.get_mut(from) else { return false };
         if promised.stay == Stay::Present && promised.epoch == *epoch {
             let is_running = self.now < promised.sent_at + self.timing.ttl_us;
-            promised.stay = if is_running && !is_spare { Stay::Bound } else { Stay::Gone };
+            promised.stay = if is_running && is_certain && !is_spare { Stay::Bound } else { Stay::Gone };
         }
         promised.stay == Stay::Bound
     }
