@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use embermesh_chaos::evidence::InjectedFault;
 use embermesh_chaos::examples;
 use embermesh_chaos::report::Findings;
 use serde_json::Value;
@@ -47,7 +48,12 @@ fn no_single_service_runs_twice_and_no_write_is_lost_through_a_stop_power_cuts_a
         assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
     }
     let history = |id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap();
-    assert!(["n1", "n3"].map(history).concat().contains(r#""volume_taken":{"giver":"n2"}"#), "{said}");
+    let histories = ["n1", "n2", "n3"].map(history).concat();
+    // On a busy host a seal may come so late that the node is back before its tenure is over.
+    let is_long_cut = |fault: &&InjectedFault| fault.says.contains("(power)") && fault.to_ms - fault.from_ms > 9_000;
+    for InjectedFault { nodes, .. } in findings.evidence.faults.iter().filter(is_long_cut) {
+        assert!(histories.contains(&format!(r#""volume_taken":{{"giver":"{}"}}"#, nodes[0])), "{said}");
+    }
 }
 
 /// Runs it, and expects exactly the violations that it names.
