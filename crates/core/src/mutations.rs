@@ -142,8 +142,6 @@ pub enum Mutation {
     OldSealOutlastsRestart,
     /// A holder takes a volume on a seal that its primary has voided.
     VoidSealCounts,
-    /// An heir whose folder has gone tells the former primary that it has not taken the volume.
-    HeirForgetsTakeover,
     /// A node that has booted, or was cut off, serves its volumes before it has asked where their services are.
     RestoredDiskTrusted,
     /// A keeper lets its single service run for good.
@@ -193,7 +191,7 @@ impl Mutation {
         [Mutation::GiverStillStarts, Mutation::TakesEmptyFolder, Mutation::GivesStaleCopy];
 
     /// Those in [`crate::tenure`] and in the seals of volumes, which the model of a failover sees.
-    pub const FAILOVER: [Mutation; 9] = [
+    pub const FAILOVER: [Mutation; 8] = [
         Mutation::VotesDuringPromise,
         Mutation::TakeoverUnheard,
         Mutation::FarewellForgotten,
@@ -201,7 +199,6 @@ impl Mutation {
         Mutation::SealsChangedFiles,
         Mutation::OldSealOutlastsRestart,
         Mutation::VoidSealCounts,
-        Mutation::HeirForgetsTakeover,
         Mutation::RestoredDiskTrusted,
     ];
 

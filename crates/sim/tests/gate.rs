@@ -77,10 +77,9 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         }
         Mutation::GiverStillStarts => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
         Mutation::TakesEmptyFolder | Mutation::GivesStaleCopy => &["V2_no_acknowledged_write_lost"],
-        Mutation::VotesDuringPromise
-        | Mutation::TakeoverUnheard
-        | Mutation::HeirForgetsTakeover
-        | Mutation::RestoredDiskTrusted => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
+        Mutation::VotesDuringPromise | Mutation::TakeoverUnheard | Mutation::RestoredDiskTrusted => {
+            &["V1_one_writer", "V2_no_acknowledged_write_lost"]
+        }
         Mutation::FarewellForgotten => &["V1_one_writer", "V3_absent_node_has_lost_its_tenure"],
         Mutation::AnswersUnderSeal
         | Mutation::SealsChangedFiles

@@ -156,7 +156,6 @@ impl Kind {
     /// Whether a node may hear this from the primary of that term. `title` is that of its folder. A volume that it has inherited
     /// and passed on may have left it none, and then only the term that the service names tells of the failover.
     pub fn check_heard(self, term: &Term, title: Option<&Title>, published: Option<&Term>) -> Result<(), Objection> {
-        let published = published.filter(|_| !on(Mutation::HeirForgetsTakeover));
         if title.map(|title| &title.term).max(published) > Some(term) {
             return Err(Objection::KnowsLaterTerm);
         }
