@@ -177,3 +177,16 @@ impl Nomination {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_heir_without_a_folder_refuses_a_primary_whose_service_names_a_later_term() {
+        let [old, new] = [(0, "n1"), (2, "n3")].map(|(generation, node)| Term { generation, node: NodeId::new(node) });
+        assert_eq!(Kind::Revoked.check_heard(&old, None, Some(&new)), Err(Objection::KnowsLaterTerm));
+        assert_eq!(Kind::Revoked.check_heard(&old, None, Some(&old)), Ok(()));
+        assert_eq!(Kind::Sealed { as_of_ms: 1 }.check_heard(&old, None, Some(&old)), Err(Objection::LacksCopy));
+    }
+}
