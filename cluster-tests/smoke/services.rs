@@ -31,7 +31,7 @@ fn a_volume_keeps_its_files_through_a_restart_of_its_service_and_a_move() {
 fn deployed(options: &str) -> (Mesh, User) {
     let mesh = Plan::nodes(2).arg("--ingress=127.0.0.1:0").start();
     let user = User::of(&mesh);
-    user.saves("web/run.sh", &format!("exec '{BINARY}' __streams"));
+    user.saves("web/run.sh", &format!("exec '{BINARY}' __scenario http"));
     user.types(0, &format!("embermesh deploy web --run 'exec sh run.sh' {options}"));
     mesh.await_action("web");
     (mesh, user)
