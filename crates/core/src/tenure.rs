@@ -192,9 +192,10 @@ impl Tenure {
         (self.is_needed && self.now < self.valid_until && is_doubted).then_some(self.term)
     }
 
-    /// Whether the answers of so many peers are enough for that. A voter that is bound to this node has stopped.
-    pub fn has_heard_enough(&self, peers: usize) -> bool {
-        self.is_majority(1 + peers + self.promises.values().filter(|it| it.stay == Stay::Bound).count())
+    /// Whether the answers of these peers are enough for that. A voter that is bound to this node has stopped, and knows no news.
+    pub fn has_heard_enough(&self, answered: &[NodeId]) -> bool {
+        let is_bound = |peer| self.promises.get(peer).is_some_and(|it| it.stay == Stay::Bound);
+        self.is_majority(1 + self.peers.keys().filter(|peer| answered.contains(peer) || is_bound(*peer)).count())
     }
 
     pub fn end_doubt(&mut self, term: u64) {

@@ -389,20 +389,19 @@ impl Actions {
         self.registry().get_as(namespace, name)
     }
 
-    /// Returns how many have answered.
-    pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) -> usize {
+    /// Returns those that have answered.
+    pub(crate) async fn look_up_at_peers(self: &Arc<Self>, namespace: &str, name: &str) -> Vec<NodeId> {
         if self.context.lifecycle().uptime() < FIRST_PEER && !self.membership.mesh_wait_is_over() {
             timeout(FIRST_PEER.saturating_sub(self.context.lifecycle().uptime()), self.membership.wait_for_mesh())
                 .await
                 .ok();
         }
-        let ask = |(_, mut client): (NodeId, Client)| {
+        let ask = |(peer, mut client): (NodeId, Client)| {
             let message = v1::LookupActionRequest { namespace: namespace.to_owned(), name: name.to_owned() };
-            async move { timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok().map(|r| r.into_inner().entry) }
+            async move { Some((peer, timeout(LOOK_UP, client.lookup_action(message)).await.ok()?.ok()?.into_inner().entry)) }
         };
         let answers = join_all(self.membership.peers().live().into_iter().map(ask)).await;
-        let entries = Vec::from_iter(answers.into_iter().flatten());
-        let answered = entries.len();
+        let (answered, entries) = answers.into_iter().flatten().unzip();
         self.merge_entries(entries).await;
         answered
     }

@@ -300,7 +300,7 @@ impl World {
             let answers = |peer: &usize| self.reaches(node, *peer) && self.reaches(*peer, node);
             let peers = Vec::from_iter((0..self.hosts.len()).filter(answers));
             peers.iter().for_each(|peer| self.look_up(node, *peer));
-            if self.agent(node).tenure.has_heard_enough(peers.len()) {
+            if self.agent(node).tenure.has_heard_enough(&Vec::from_iter(peers.into_iter().map(id))) {
                 self.agent(node).tenure.end_doubt(term);
             }
         }

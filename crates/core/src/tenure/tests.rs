@@ -240,11 +240,20 @@ fn a_tenure_after_a_boot_or_a_gap_counts_only_once_a_majority_has_said_where_the
     mesh.at(0).doubt_disk();
     mesh.run(2);
     for node in [0, 1] {
-        assert!(!mesh.holds(node) && !mesh.at(node).has_heard_enough(1) && mesh.at(node).has_heard_enough(2));
+        assert!(!mesh.holds(node) && mesh.at(node).has_heard_enough(&[id(2), id(3)]));
+        assert!(!mesh.at(node).has_heard_enough(&[id(2), id(7)]), "only members count");
         let term = mesh.at(node).doubted_term().unwrap();
         mesh.at(node).end_doubt(term - 1);
         assert!(!mesh.holds(node), "those answers are older than the gap");
         mesh.at(node).end_doubt(term);
         assert!(mesh.holds(node));
     }
+}
+
+#[test]
+fn a_bound_voter_that_is_back_counts_once_among_those_that_say_where_the_volumes_are() {
+    let mut mesh = Mesh::of(5);
+    (2..5).for_each(|node| mesh.stop(node));
+    assert!(!mesh.at(0).has_heard_enough(&[id(4)]));
+    assert!(mesh.at(0).has_heard_enough(&[id(1)]));
 }

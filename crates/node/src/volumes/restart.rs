@@ -21,7 +21,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::CALL_TIMEOUT;
-use super::mounter::Folder;
+use super::mounter::{Folder, LIST_TIMEOUT};
 use super::{Error, VolumeKey, Volumes};
 use crate::peers::protocol::Feature;
 
@@ -113,7 +113,7 @@ impl Volumes {
     async fn confirm_place(self: &Arc<Self>, folder: Arc<Folder>) -> Option<Arc<Folder>> {
         let volume = &folder.volume;
         let answers = self.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
-        if !self.tenures.look(|tenure| tenure.has_heard_enough(answers)) {
+        if !self.tenures.look(|tenure| tenure.has_heard_enough(&answers)) {
             return Some(folder);
         }
         if !self.is_primary(volume) {
@@ -131,7 +131,11 @@ impl Volumes {
             let restarted_ms = fs::read_to_string(&marker).ok().and_then(|text| text.parse::<u64>().ok());
             remove_durably(&marker).ok().and(restarted_ms)
         };
-        let restarted_ms = self.context.lifecycle().blocking().run(take).await.ok().flatten();
+        let restarted_ms = timeout(LIST_TIMEOUT, self.context.lifecycle().blocking().run(take))
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .flatten();
         restarted_ms.is_some_and(|ms| self.context.wall_ms().abs_diff(ms) < LONGEST_RESTART_MS)
     }
 
