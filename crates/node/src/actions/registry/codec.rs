@@ -23,8 +23,6 @@ mod write;
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{Collection, KeyValue};
 use embermesh_types::json::Json;
-use embermesh_types::service::Service;
-use embermesh_types::volume::Volume;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -72,13 +70,6 @@ pub(super) enum SecretForm {
     Plain,
     /// Only on the disk of a secured node.
     Sealed,
-}
-
-impl Head {
-    /// The volume of a service. Its tombstone still names it.
-    pub(crate) fn volume(&self) -> Option<Volume> {
-        field::<Service>(&self.stored, SERVICE)?.volume
-    }
 }
 
 impl Schedule {

@@ -14,6 +14,7 @@ use embermesh_types::action::{Collection, EntryRevision, KeyValue};
 use embermesh_types::event_api::Timing;
 use embermesh_types::json::Json;
 use embermesh_types::name::EntityName;
+use embermesh_types::volume::Volume;
 
 pub use self::action::{Action, BundleRef, CodeRef, Exec, Program};
 use super::{ReferenceError, RegistryError};
@@ -49,6 +50,7 @@ pub struct Head {
     pub updated_ms: u64,
     /// The API key that made this revision.
     pub key: Option<String>,
+    pub(super) volume: Option<Box<Volume>>,
     /// What it was read from. That is passed on unchanged, since its author has signed it.
     pub(super) stored: Arc<StoredEntry>,
 }
@@ -178,6 +180,11 @@ impl Entity {
 impl Head {
     pub fn full_name(&self) -> EntityName {
         EntityName::new(&self.namespace, &self.name)
+    }
+
+    /// The volume of a service. Its tombstone still names it.
+    pub(crate) fn volume(&self) -> Option<Volume> {
+        self.volume.as_deref().cloned()
     }
 
     pub fn annotation(&self, key: &str) -> Option<&Json> {

@@ -80,6 +80,7 @@ fn head(entry: &Arc<StoredEntry>) -> Head {
         annotations: entry.annotations.clone(),
         updated_ms: entry.updated_ms,
         key: origin(entry, "key"),
+        volume: field::<Service>(entry, SERVICE).and_then(|service| service.volume).map(Box::new),
         stored: entry.clone(),
     }
 }
