@@ -155,10 +155,14 @@ fn the_scenario_of_volumes_catches_a_second_writer_a_stale_copy_and_an_empty_fol
     for bug in ["GiverStillStarts", "GivesStaleCopy"] {
         assert!((1..=5).any(|seed| loses_writes(Some(bug), &Scenario { seed, ..shipped.clone() })), "{bug}");
     }
+    // The copy is lost too, since its newer files would keep the empty folder from being served.
     let wiped = r#"duration = "8s"
-        mesh.nodes = 2
+        mesh.nodes = 3
         workload = {rate = 5, actions = [{name = "counter", volume = {}}]}
-        faults = [{kind = "wipe", at = "3s", for = "1s", nodes = ["n1"]}]"#;
+        faults = [
+            {kind = "wipe", at = "3s", for = "1s", nodes = ["n1"]},
+            {kind = "wipe", at = "3s", for = "1s", nodes = ["n2"]},
+        ]"#;
     let wiped = Scenario::parse(wiped).unwrap();
     assert!(loses_writes(Some("MakesMissingFolder"), &wiped) && !loses_writes(None, &wiped));
 }
