@@ -293,6 +293,19 @@ fn after_all_links_were_down_the_same_process_goes_on() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_primary_that_lives_vetoes_the_takeover_by_a_holder_that_it_does_not_reach() {
+    let site = Site::beating(trio(), "--volume");
+    let first = site.await_beats(1);
+    let holder = site.await_complete_copy(1);
+    cut(&site.mesh[1], &format!("n{holder}"), true, false);
+    let holders_log = || fs::read_to_string(site.mesh[holder].log_file()).unwrap();
+    until("the intent is vetoed", || holders_log().contains("node n1 lives, and keeps the volume"));
+    assert_eq!(site.about(1, "/count"), 1);
+    assert_eq!(site.await_beats(BEATS_A_SECOND), first);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_service_runs_on_when_both_other_nodes_stop_in_good_order() {
     let mut site = Site::beating(trio(), "--volume");
     let first = site.await_beats(1);
