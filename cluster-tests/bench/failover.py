@@ -64,7 +64,8 @@ def deploy_sqlite(code: Path, name: str, size_mb: int, at: Node) -> Writer:
 def write_sqlite(service: str, at: Node, seconds: int) -> float:
     began, commits = time.monotonic(), 0
     while time.monotonic() < began + seconds:
-        ask(at, service, "/1/1")
+        if (status := get(at.ingress, "/1/1", {"Host": f"{service}.guest.localhost"})[0]) != 200:
+            raise SystemExit(f"error: {service} has answered a write with {status}")
         commits += 1
     return commits / (time.monotonic() - began)
 
@@ -98,11 +99,11 @@ def steady_writes(name: str, deploy: Callable[[Node], Writer], first: Node, lone
     alone = write(lone, seconds)
     lone.run("action", "delete", name)
     deploy(first)
-    until(f"{name} has a copy", lambda: bool(copy_of(first, name)))
+    until(f"the copy of {name} is complete", lambda: "is_complete" in copy_of(first, name))
     os.sync()
     ages, copies = [], set()
     with ThreadPoolExecutor(1) as threads:
-        complete_at = time.time() if "is_complete" in copy_of(first, name) else 0
+        complete_at = time.time()
         rate = threads.submit(write, first, seconds)
         while not rate.done():
             time.sleep(1)
