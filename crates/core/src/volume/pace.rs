@@ -6,9 +6,11 @@ use crate::time::{MS, Micros, SECOND, Time};
 pub const MOST_AGE_US: Micros = 15 * 60 * SECOND;
 /// Leaves a copy and its retries a third of that age.
 const PERIOD_US: Micros = MOST_AGE_US / 3 * 2;
-/// The copy of a change waits for so many times as long as the last one took.
-const REST_FACTOR: u64 = 10;
-/// It also waits until the service has given no answer for so long, but only for `BUSY_PERIOD_US` after the last copy.
+/// Looking for a volume's changes costs the same however few they are, so it gets only one part of the time in so many.
+const SEARCH_SHARE: u64 = 10;
+/// The same for all of the work on a program that keeps writing. A longer wait saves little, since the changes pile up.
+const COPY_SHARE: u64 = 3;
+/// The copy of a change also waits until the service has given no answer for so long, but only for `BUSY_PERIOD_US` after the last copy.
 const QUIET_US: Micros = 400 * MS;
 const BUSY_PERIOD_US: Micros = 5 * SECOND;
 /// A peer that only restarts keeps its place.
@@ -18,6 +20,8 @@ const FIRST_RETRY_US: Micros = SECOND;
 const TRIES_PER_PEER: u32 = 2;
 /// One core hashes this in about 50 ms.
 const BRIEF_FREEZE_BYTES: u64 = 96 << 20;
+/// Files that were hashed within this time are not worth more passes to spare the program their freeze.
+const BEARABLE_SCAN_US: Micros = 500 * MS;
 const MOST_PASSES: u32 = 8;
 /// Looking at so many files freezes a program for some milliseconds.
 const FEW_FILES: usize = 1_000;
@@ -33,10 +37,38 @@ const MOST_COPIES_AHEAD: u32 = 3;
 /// The copies of one volume in this epoch.
 #[derive(Debug, Clone, Default)]
 pub struct Pace {
-    /// When the last try began, and when it ended.
-    last: Option<(Time, Time)>,
+    last: Option<Try>,
     failures: u32,
     holder_away_since: Option<Time>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Try {
+    began: Time,
+    ended: Time,
+    outcome: Outcome,
+}
+
+/// Of a try that has succeeded.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Outcome {
+    /// The time for sending pieces, and for the commit.
+    pub transfer_us: Micros,
+    /// The files have changed again meanwhile.
+    pub is_behind: bool,
+}
+
+/// A pass over the files of a running program.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Pass {
+    /// From 1.
+    pub number: u32,
+    pub files: usize,
+    pub hashed_bytes: u64,
+    /// Of the files that were written to meanwhile.
+    pub restless_bytes: u64,
+    pub sent_bytes: u64,
+    pub scan_us: Micros,
 }
 
 /// What a volume's copy may lack.
@@ -92,17 +124,20 @@ impl Pace {
         match (self.last, self.holder_away_since) {
             (_, Some(since)) if now.since(since) < ABSENCE_US => false,
             (None, _) => true,
-            (Some((began, ended)), _) if self.failures > 0 => {
+            (Some(Try { began, ended, .. }), _) if self.failures > 0 => {
                 now.since(ended) >= (ended.since(began).max(FIRST_RETRY_US) << self.failures.min(6)).min(PERIOD_US)
             }
             (_, Some(_)) => true,
-            (Some((began, ended)), None) => {
+            (Some(Try { began, ended, outcome }), None) => {
                 let rest_us = match lag {
                     Lag::None => PERIOD_US,
                     Lag::Since(at) if now.since(at) >= QUIET_US => 0,
                     Lag::Since(_) | Lag::Ongoing => BUSY_PERIOD_US,
                 };
-                now.since(began) >= PERIOD_US || now.since(ended) >= rest_us.max(REST_FACTOR * ended.since(began))
+                let took_us = ended.since(began);
+                let by_search_us = SEARCH_SHARE * took_us.saturating_sub(outcome.transfer_us);
+                let period_us = if outcome.is_behind { by_search_us.max(COPY_SHARE * took_us) } else { by_search_us };
+                now.since(began) >= PERIOD_US || (now.since(began) >= period_us && now.since(ended) >= rest_us)
             }
         }
     }
@@ -111,9 +146,10 @@ impl Pace {
         self.failures > 0
     }
 
-    pub fn note_end(&mut self, began: Time, now: Time, has_failed: bool) {
-        self.last = Some((began, now));
-        self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
+    /// A try that has failed has no outcome.
+    pub fn note_end(&mut self, began: Time, now: Time, outcome: Option<Outcome>) {
+        self.last = Some(Try { began, ended: now, outcome: outcome.unwrap_or_default() });
+        self.failures = if outcome.is_none() { self.failures.saturating_add(1) } else { 0 };
     }
 
     /// The first of the peers, and after failures each of them in turn.
@@ -122,13 +158,24 @@ impl Pace {
     }
 }
 
-/// The second pass shows whether the program writes at all. After that it is frozen once no large file has changed.
-pub fn next_pass(passes: u32, last_hashed_bytes: u64, files: usize) -> NextPass {
-    match passes {
-        MOST_PASSES.. => NextPass::Frozen { most_bytes: u64::MAX },
-        _ if passes < 2 || last_hashed_bytes > BRIEF_FREEZE_BYTES => NextPass::Running,
-        ..=LAST_PATCHED_PASS if files > FEW_FILES => NextPass::Patched { most_bytes: BRIEF_FREEZE_BYTES },
-        _ => NextPass::Frozen { most_bytes: BRIEF_FREEZE_BYTES },
+impl Pass {
+    /// The second pass shows whether the program writes at all. After that it is frozen once no large file has changed.
+    pub fn next(self) -> NextPass {
+        match self.number {
+            MOST_PASSES.. => NextPass::Frozen { most_bytes: u64::MAX },
+            ..2 => NextPass::Running,
+            _ if self.would_repeat_in_vain() => NextPass::Frozen { most_bytes: 2 * self.hashed_bytes },
+            _ if self.hashed_bytes > BRIEF_FREEZE_BYTES => NextPass::Running,
+            ..=LAST_PATCHED_PASS if self.files > FEW_FILES => NextPass::Patched { most_bytes: BRIEF_FREEZE_BYTES },
+            _ => NextPass::Frozen { most_bytes: BRIEF_FREEZE_BYTES },
+        }
+    }
+
+    /// A busy database never leaves its large file alone. Once little is left to send, more passes shorten no freeze.
+    fn would_repeat_in_vain(self) -> bool {
+        self.restless_bytes > BRIEF_FREEZE_BYTES
+            && self.sent_bytes <= BRIEF_FREEZE_BYTES
+            && self.scan_us <= BEARABLE_SCAN_US
     }
 }
 
@@ -148,7 +195,7 @@ mod tests {
     fn after_copy() -> Pace {
         let mut pace = Pace::default();
         assert!(pace.begins(at(0), Lag::None, false));
-        pace.note_end(at(0), at(1), false);
+        pace.note_end(at(0), at(1), Some(Outcome::default()));
         pace
     }
 
@@ -158,14 +205,45 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_copied_after_ten_times_as_long_as_the_last_copy_took() {
-        assert_eq!([10, 11].map(|seconds| after_copy().begins(at(seconds), Lag::Since(at(2)), false)), [false, true]);
+    fn the_search_for_changes_takes_a_tenth_of_the_time_at_most() {
+        assert_eq!([9, 10].map(|seconds| after_copy().begins(at(seconds), Lag::Since(at(2)), false)), [false, true]);
+    }
+
+    #[test]
+    fn a_long_transfer_delays_the_next_copy_only_if_the_program_has_kept_writing() {
+        let next_begins = |is_behind| {
+            let mut pace = Pace::default();
+            pace.note_end(at(0), at(8), Some(Outcome { transfer_us: 7 * SECOND, is_behind }));
+            (8..).find(|seconds| pace.begins(at(*seconds), Lag::Ongoing, false))
+        };
+        assert_eq!([false, true].map(next_begins), [Some(13), Some(24)]);
+    }
+
+    #[test]
+    fn a_large_file_that_never_rests_is_frozen_after_two_passes_if_that_freeze_is_brief() {
+        let large = 1 << 30;
+        let pass = Pass {
+            number: 2,
+            files: 2_000,
+            hashed_bytes: large,
+            restless_bytes: large,
+            sent_bytes: 0,
+            scan_us: 300 * MS,
+        };
+        assert_eq!(pass.next(), NextPass::Frozen { most_bytes: 2 * large });
+        let others = [
+            Pass { number: 1, ..pass },
+            Pass { scan_us: SECOND, ..pass },
+            Pass { restless_bytes: 0, ..pass },
+            Pass { sent_bytes: large, ..pass },
+        ];
+        assert_eq!(others.map(Pass::next), [NextPass::Running; 4]);
     }
 
     #[test]
     fn a_quick_copy_follows_a_quiet_moment_at_once_and_steady_answers_every_five_seconds() {
         let mut pace = Pace::default();
-        pace.note_end(at(0), at(0), false);
+        pace.note_end(at(0), at(0), Some(Outcome::default()));
         assert!(pace.begins(at(2), Lag::Since(at(1)), false));
         assert_eq!([4, 5].map(|seconds| pace.begins(at(seconds), Lag::Since(at(seconds)), false)), [false, true]);
     }
@@ -191,7 +269,8 @@ mod tests {
 
     #[test]
     fn a_volume_of_many_files_is_frozen_for_a_whole_scan_only_after_three_patches() {
-        let is_patched = |passes| matches!(next_pass(passes, 0, 50_000), NextPass::Patched { .. });
+        let is_patched =
+            |number| matches!(Pass { number, files: 50_000, ..Pass::default() }.next(), NextPass::Patched { .. });
         assert_eq!([1, 2, 4, 5].map(is_patched), [false, true, true, false]);
     }
 
@@ -199,7 +278,7 @@ mod tests {
     fn a_peer_that_fails_twice_gives_way_to_the_next() {
         let mut pace = after_copy();
         let chosen = [(); 4].map(|()| {
-            pace.note_end(at(1), at(2), true);
+            pace.note_end(at(1), at(2), None);
             pace.choose(&["a", "b"]).copied()
         });
         assert_eq!(chosen, ["a", "b", "b", "a"].map(Some));

@@ -6,10 +6,11 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::input::Wake;
-use embermesh_core::volume::pace::{NextPass, next_pass};
+use embermesh_core::volume::pace::{NextPass, Pass};
 use embermesh_proto::v1::VolumePieces;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::{
@@ -20,6 +21,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::link::{CALL_TIMEOUT, Link};
 use super::pulling::Parts;
@@ -35,13 +37,22 @@ pub(super) struct Capture<'v> {
     pub(super) scan: Arc<Scan>,
     /// What the sink had at the beginning.
     pub(super) base: Arc<Listing>,
-    pub(super) sent_bytes: u64,
+    pub(super) sent: Sent,
+    /// How long the last scan of a running program took.
+    scan_time: Duration,
     /// The scan has all writes up to this Unix time.
     pub(super) as_of_ms: u64,
     /// The pieces that the sink has, beside those at their places in `base`.
     known: Arc<Mutex<HashSet<Hash>>>,
     volume: &'v StoredVolume,
     volumes: &'v Volumes,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sent {
+    pub(super) bytes: u64,
+    /// Without the time in which the program was frozen.
+    pub(super) time: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -64,7 +75,8 @@ impl<'v> Capture<'v> {
         known: HashSet<Hash>,
     ) -> Self {
         let known = Arc::new(Mutex::new(known));
-        Self { scan: last.into(), base: base.into(), sent_bytes: 0, as_of_ms: 0, known, volume, volumes }
+        let (sent, scan_time) = Default::default();
+        Self { scan: last.into(), base: base.into(), sent, scan_time, as_of_ms: 0, known, volume, volumes }
     }
 
     pub(super) async fn take(&mut self, sink: Sink<'_>) -> Result<(), Error> {
@@ -74,11 +86,21 @@ impl<'v> Capture<'v> {
         {
             self.volumes.containers.waker.wake(container, Wake::Backup).await;
         }
-        for passes in 1.. {
+        for number in 1.. {
+            let sent_before = self.sent.bytes;
             if self.pass(sink, Writers::Running).await? {
                 break;
             }
-            let next = next_pass(passes, self.scan.hashed_bytes, self.scan.listing.count());
+            let pass = Pass {
+                number,
+                files: self.scan.listing.count(),
+                hashed_bytes: self.scan.hashed_bytes,
+                restless_bytes: self.scan.restless_bytes(),
+                sent_bytes: self.sent.bytes - sent_before,
+                scan_us: self.scan_time.as_micros() as u64,
+            };
+            tracing::debug!(volume = self.volume.id, ?pass, "the files of a volume keep changing");
+            let next = pass.next();
             let is_complete = match next {
                 NextPass::Running => Ok(false),
                 NextPass::Patched { most_bytes } => self.patched_pass(sink, most_bytes).await,
@@ -98,7 +120,7 @@ impl<'v> Capture<'v> {
     pub(super) async fn pass(&mut self, sink: Sink<'_>, writers: Writers) -> Result<bool, Error> {
         self.volumes.mounter.await_settled(self.volume).await?;
         self.as_of_ms = self.volumes.context.wall_ms();
-        let (last, find_missing) = (self.scan.clone(), self.finder());
+        let (last, find_missing, began) = (self.scan.clone(), self.finder(), Instant::now());
         let scanned = self.volumes.on_disk(self.volume, move |volume| {
             let scan = volume.scan(&last, writers)?;
             let missing = find_missing(&scan.listing);
@@ -106,9 +128,10 @@ impl<'v> Capture<'v> {
         });
         let (is_complete, scan, missing) = scanned.await?;
         self.scan = scan.into();
+        self.scan_time = began.elapsed();
         let batch = |wanted: Vec<_>| Box::new(move |volume: &StoredVolume| volume.read_pieces(&wanted)) as Batch;
         let batches = Vec::from_iter(missing.chunks(PIECES_PER_BATCH).map(<[_]>::to_vec).map(batch));
-        self.sent_bytes += self.send(sink, stream::iter(batches).boxed()).await?;
+        self.send_all(sink, batches).await?;
         Ok(is_complete)
     }
 
@@ -169,10 +192,10 @@ impl<'v> Capture<'v> {
         let frozen = self.volumes.mounter.freeze_volume(&self.volume.id, Box::new(work));
         let sent = self.send(sink, stream::poll_fn(move |context| in_memory.poll_recv(context)).boxed());
         let (frozen, sent) = tokio::join!(frozen, sent);
-        self.sent_bytes += sent?;
+        self.sent.bytes += sent?;
         frozen?;
         let (spooled, found) = outcome.await.map_err(io::Error::other)??;
-        self.sent_bytes += self.send(sink, stream::iter(spooled).boxed()).await?;
+        self.send_all(sink, spooled).await?;
         Ok(found)
     }
 
@@ -183,6 +206,13 @@ impl<'v> Capture<'v> {
             let known = known.lock();
             listing.missing(&base, |hash| known.contains(hash))
         }
+    }
+
+    async fn send_all(&mut self, sink: Sink<'_>, batches: Vec<Batch>) -> Result<(), Error> {
+        let began = Instant::now();
+        self.sent.bytes += self.send(sink, stream::iter(batches).boxed()).await?;
+        self.sent.time += began.elapsed();
+        Ok(())
     }
 
     /// Returns the bytes.

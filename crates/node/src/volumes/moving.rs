@@ -164,7 +164,7 @@ impl Volumes {
         let ahead = undone.run_until_cancelled(Box::pin(async {
             self.intend(volume, heir).await?;
             for copies in 1.. {
-                if has_caught_up(copies, self.copy(volume, heir, copies == 1).await?) {
+                if has_caught_up(copies, self.copy(volume, heir, copies == 1).await?.bytes) {
                     break;
                 }
             }

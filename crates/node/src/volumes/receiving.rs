@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_core::history::Fact;
+use embermesh_core::volume::pace::Outcome;
 use embermesh_core::volume::snapshots::Cause;
 use embermesh_core::volume::{Objection, Replica, Role, Term, Title};
 use embermesh_proto::v1::{BeginCopy, CommitCopy, VolumeChanges, VolumeGift};
@@ -120,7 +121,7 @@ impl Volumes {
         let term = Term { generation: gift.generation, node: self.context.id().clone() };
         let at_giver = Replica { node: NodeId::new(&gift.giver), as_of_ms: gift.as_of_ms };
         // The giver has a copy, and another would delay the start.
-        self.note_copy(&key.id, self.now(), false);
+        self.tended(&key.id, |it| it.pace.note_end(self.now(), self.now(), Some(Outcome::default())));
         let copy = self.open(key).await?;
         if copy.title.role != Role::Primary {
             self.mounter.set_last_version(&copy, Some(gift.version).filter(|it| !it.is_empty())).await;

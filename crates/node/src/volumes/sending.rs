@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::NodeId;
+use embermesh_core::volume::pace::Outcome;
 use embermesh_core::volume::seal::Mark;
 use embermesh_core::volume::{Duty, Objection, Replica, Role, Title};
-use embermesh_core::{NodeId, Time};
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_proto::v1::{BeginCopy, CommitCopy};
 use embermesh_store::volumes::{Listing, Marker, PIECE_BYTES, StoredVolume};
+use tokio::time::Instant;
 
-use super::capture::{Capture, Sink};
+use super::capture::{Capture, Sent, Sink};
 use super::link::{CALL_TIMEOUT, Link};
 use super::{Error, VolumeKey, Volumes};
 use crate::volumes::mounter::{Rest, Writer};
@@ -52,12 +54,10 @@ impl Volumes {
     pub(super) async fn renew_copy(self: &Arc<Self>, known: &StoredVolume) -> Result<(), Error> {
         let began = self.now();
         let renewed = self.copy_or_confirm(known).await;
-        self.note_copy(&known.id, began, renewed.is_err());
-        renewed
-    }
-
-    pub(super) fn note_copy(&self, id: &str, began: Time, has_failed: bool) {
-        self.tended(id, |it| it.pace.note_end(began, self.now(), has_failed));
+        let outcome = renewed.as_ref().ok().copied();
+        self.tended(&known.id, |it| it.pace.note_end(began, self.now(), outcome));
+        tracing::debug!(volume = known.id, took_us = self.now().since(began), ?outcome, "a copy has ended");
+        renewed.map(drop)
     }
 
     /// The best first.
@@ -68,23 +68,25 @@ impl Volumes {
         Ok(self.context.driver().look(|core| core.placement().volume_copiers(&spec, holder, &copies)))
     }
 
-    async fn copy_or_confirm(self: &Arc<Self>, known: &StoredVolume) -> Result<(), Error> {
+    async fn copy_or_confirm(self: &Arc<Self>, known: &StoredVolume) -> Result<Outcome, Error> {
         let key = VolumeKey::of(known);
         let peers = self.copiers_of(known)?;
         let peer = self.tended(&key.id, |it| it.pace.choose(&peers));
         let peer = peer.ok_or_else(|| Error::Other("no live peer could run its service".to_owned()))?;
         let gate = self.mounter.seals.gate_of(known);
         let mut look = self.begin_look(&gate, &key.id);
+        let mut outcome = Outcome::default();
         if !self.confirm_copy(known, peer, &look).await {
             let volume = self.open(&key).await.inspect_err(|_| self.index().note_change(&key.id))?;
             if self.duty_of(&volume) != Some(Duty::Copy) {
                 self.index().note_change(&key.id);
-                return Ok(());
+                return Ok(outcome);
             }
             gate.unseal().await?;
             look = self.begin_look(&gate, &key.id);
-            self.copy(&volume, peer, false).await?;
-            if !self.is_as_copied(&volume, look.writer).await {
+            outcome.transfer_us = self.copy(&volume, peer, false).await?.time.as_micros() as u64;
+            outcome.is_behind = !self.is_as_copied(&volume, look.writer).await;
+            if outcome.is_behind {
                 gate.clone().note_write();
             }
         }
@@ -94,7 +96,7 @@ impl Volumes {
             copied.confirmed_ms = copied.confirmed_ms.max(look.began_ms);
             Some(copied.clone())
         });
-        let Some(Copied { replica, confirmed_ms, .. }) = copied else { return Ok(()) };
+        let Some(Copied { replica, confirmed_ms, .. }) = copied else { return Ok(outcome) };
         match look.writer {
             Writer::Nobody | Writer::Server => gate.note_copy(look.mark),
             Writer::Operation => gate.ask_for_look(),
@@ -104,7 +106,7 @@ impl Volumes {
             }
             Writer::Worker => {}
         }
-        gate.nominate(&replica, confirmed_ms).await
+        gate.nominate(&replica, confirmed_ms).await.map(|()| outcome)
     }
 
     /// The mark comes first: whoever takes the volume's turn afterwards outdates it.
@@ -140,18 +142,18 @@ impl Volumes {
         self.on_disk(volume, compare).await.unwrap_or(false)
     }
 
-    /// Returns the bytes of the pieces that it has sent.
     pub(super) async fn copy(
         self: &Arc<Self>,
         volume: &StoredVolume,
         peer: &NodeId,
         verify: bool,
-    ) -> Result<u64, Error> {
+    ) -> Result<Sent, Error> {
         self.check_against(volume, peer).await?;
         let (link, mut capture) = self.begin_copy(volume, peer, verify).await?;
         capture.take(Sink::Peer(&link)).await?;
+        let committing = Instant::now();
         self.commit_copy(volume, &link, &capture, false).await?;
-        Ok(capture.sent_bytes)
+        Ok(Sent { time: capture.sent.time + committing.elapsed(), ..capture.sent })
     }
 
     /// With `verify`, both sides trust no stamp.

@@ -78,6 +78,12 @@ impl Scan {
         self.listing == other.listing && self.stamps.values().zip(other.stamps.values()).all(|(a, b)| a.is_same(b))
     }
 
+    /// Of the files that may have been written to while they were hashed.
+    pub fn restless_bytes(&self) -> u64 {
+        let files = self.listing.files.values().zip(self.stamps.values());
+        files.filter(|(_, stamp)| !stamp.is_reliable).map(|(file, _)| file.size).sum()
+    }
+
     /// The latest time of change of any file or folder, by the clock of their file system.
     pub(super) fn last_change_ns(&self) -> i64 {
         self.stamps.values().map(|stamp| stamp.changed_ns).max().unwrap_or_default()
