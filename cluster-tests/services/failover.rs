@@ -5,9 +5,12 @@ use std::fs;
 use std::path::PathBuf;
 
 use embermesh::lab::harness::processes::processes_of;
+use embermesh_proto::v1::TakeoverRequest;
+use embermesh_proto::v1::mesh_client::MeshClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use tonic::Code;
 
 use super::{SERVER, Site};
 use crate::support::faults::{cut, heal};
@@ -291,17 +294,18 @@ fn after_all_links_were_down_the_same_process_goes_on() {
     assert_eq!(site.about(3, "/count"), 1);
 }
 
-#[test]
+/// The test speaks for the holder. A real one gets the renewals by a relay, or else counts as cut off and has no intent.
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python"]
-fn a_primary_that_lives_vetoes_the_takeover_by_a_holder_that_it_does_not_reach() {
+async fn a_primary_that_lives_vetoes_a_takeover_and_the_third_node_gives_no_vote() {
     let site = Site::beating(trio(), "--volume");
-    let first = site.await_beats(1);
     let holder = site.await_complete_copy(1);
-    cut(&site.mesh[1], &format!("n{holder}"), true, false);
-    let holders_log = || fs::read_to_string(site.mesh[holder].log_file()).unwrap();
-    until("the intent is vetoed", || holders_log().contains("node n1 lives, and keeps the volume"));
-    assert_eq!(site.about(1, "/count"), 1);
-    assert_eq!(site.await_beats(BEATS_A_SECOND), first);
+    let intent = TakeoverRequest { from: format!("n{holder}"), primary: "n1".to_owned(), stamp: None };
+    for (node, answer) in [(1, Code::Aborted), (5 - holder, Code::FailedPrecondition)] {
+        let mut voter = MeshClient::connect(format!("http://{}", site.mesh[node].mesh_addr())).await.unwrap();
+        assert_eq!(voter.takeover(intent.clone()).await.unwrap_err().code(), answer);
+    }
+    assert_eq!(site.about(holder, "/count"), 1);
 }
 
 #[test]
