@@ -1,6 +1,6 @@
 # Installs what the tests need, on Debian and as root. .ci/steps.sh reads this file.
 
-export PATH=$PATH:$PWD/target/prometheus/usr/bin:$PWD/target/lint/nextest/bin:$PWD/target/lint/locks/tools
+export PATH=$PWD/target/lint/compose/bin:$PATH:$PWD/target/prometheus/usr/bin:$PWD/target/lint/nextest/bin:$PWD/target/lint/locks/tools
 
 docker_answers() { timeout 10 docker version > /dev/null 2>&1; }
 
@@ -41,6 +41,15 @@ nextest_tool() {
     else
         cargo install --quiet --locked --debug --root target/lint/nextest cargo-nextest@0.9.132
     fi
+}
+
+# Debian 12 has only Compose 1.
+compose_tool() {
+    [[ $(docker-compose version --short 2> /dev/null) =~ ^[2-9] ]] && return
+    micromamba create --yes --quiet --prefix "$PWD/target/lint/compose-env" --channel conda-forge docker-compose > /dev/null
+    mkdir -p target/lint/compose/bin
+    ln -sf ../../compose-env/bin/docker-compose target/lint/compose/bin
+    hash -r
 }
 
 # Only uv and Poetry come on the path, without their Python.
@@ -100,5 +109,6 @@ test_tools() {
     fi
     [ -x /usr/bin/redis-server ] && compgen -G '/usr/lib/postgresql/*/bin/postgres' > /dev/null || databases
     [ -d target/lint/locks/tools ] || lock_tools
+    compose_tool
     compgen -G 'target/shop-wheels/*.whl' > /dev/null || shop_wheels
 }

@@ -18,6 +18,7 @@ mod reuse;
 mod services;
 mod settling;
 mod singles;
+mod stacks;
 mod stock;
 mod unprivileged;
 mod uploads;

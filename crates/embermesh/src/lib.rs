@@ -47,6 +47,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some(docker::KEEPER) => return docker::keep(args),
         Some(docker::STOP_BEHIND) => return docker::stop_behind(args),
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
+        Some(docker::ANCHOR) => return docker::anchor(),
         Some("__function") => return bench::bare_function::serve(),
         Some("__proxy") => return bench::bare_proxy::serve(args),
         Some("__manual") => return cli::manual::write_pages(),

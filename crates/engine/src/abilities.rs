@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use embermesh_core::node::PageOut;
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
+use embermesh_types::ports::Endpoint;
 use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
@@ -38,12 +39,12 @@ pub trait Preparation: Send + Sync {
 pub trait Services: Send + Sync {
     /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
     ///
-    /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
+    /// The request has a path and a `Host` header, and in its extensions an [`Endpoint`] unless it is for the main port. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
     /// or the response's body hangs up on the program.
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError>;
 
-    /// Opens a connection to a TCP service. The caller sets the deadline.
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError>;
+    /// Opens a connection to a TCP service, or to that port of any service. The caller sets the deadline.
+    async fn connect(&self, id: &str, endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError>;
 
     /// Runs a command in a service's container, at most once. The connection speaks [`embermesh_http::exec`], also of a
     /// program that can't be started. The caller sets the deadline.

@@ -204,6 +204,10 @@ impl Brake {
         if !is_dockers && std::fs::read_to_string(&self.freezer)?.trim() == "1" {
             write(&self.freezer, 0)?;
         }
+        self.end_throttling()
+    }
+
+    pub(crate) fn end_throttling(&self) -> io::Result<()> {
         if self.memory.is_throttled() { self.memory.throttle_above(None) } else { Ok(()) }
     }
 }

@@ -15,6 +15,7 @@ use embermesh_core::node::PageOut;
 use embermesh_host::processor;
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
+use embermesh_types::ports::Endpoint;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use tokio::sync::mpsc;
@@ -191,8 +192,8 @@ impl Services for BothEngines {
         self.owner_of(id).request(id, request).await
     }
 
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
-        self.owner_of(id).connect(id).await
+    async fn connect(&self, id: &str, endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError> {
+        self.owner_of(id).connect(id, endpoint).await
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {

@@ -142,14 +142,14 @@ pub(super) struct Usage {
 impl MemoryController {
     pub(super) fn usage(&self) -> io::Result<Usage> {
         // The total includes what each processor has charged in advance, so it errs upwards.
-        Ok(self.usage_of(self.total()?, &self.read("memory.stat")?))
+        Ok(self.usage_of(self.total()?, &self.stat()?))
     }
 
     /// The same for a cgroup that may be reading or deleting files. Pages on their way into the cache or out of it are
     /// only in the total, and would seem to be held.
     pub(super) fn usage_while_running(&self) -> io::Result<Usage> {
         let total = self.total()?;
-        let stat = self.read("memory.stat")?;
+        let stat = self.stat()?;
         let usage = self.usage_of(total, &stat);
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
         let kernel = match self.version {
@@ -212,7 +212,7 @@ impl MemoryController {
     /// What it has in swap, with the cgroups below it.
     pub(super) fn swapped_mb(&self) -> u64 {
         let bytes = match self.version {
-            Version::V1 => self.read("memory.stat").ok().and_then(|stat| value_of(&stat, "total_swap")),
+            Version::V1 => self.stat().ok().and_then(|stat| value_of(&stat, "swap")),
             Version::V2 => self.number("memory.swap.current").ok(),
         };
         bytes.unwrap_or(0) >> 20
@@ -220,11 +220,7 @@ impl MemoryController {
 
     /// How often its processes have waited for a page, with those of the cgroups below it.
     pub(super) fn faults(&self) -> u64 {
-        let key = match self.version {
-            Version::V1 => "total_pgmajfault",
-            Version::V2 => "pgmajfault",
-        };
-        self.read("memory.stat").ok().and_then(|stat| value_of(&stat, key)).unwrap_or(0)
+        self.stat().ok().and_then(|stat| value_of(&stat, "pgmajfault")).unwrap_or(0)
     }
 
     /// What its compressed pages take. Only v2 counts that.
@@ -261,8 +257,8 @@ impl MemoryController {
     /// Has the kernel page its siblings out first, or ends that.
     pub(super) fn protect(&self, is_protected: bool) -> io::Result<()> {
         match (self.version, is_protected) {
-            (Version::V1, true) => write(&self.folder.join("memory.swappiness"), PROTECTED_SWAPPINESS),
-            (Version::V1, false) => write(&self.folder.join("memory.swappiness"), self.parent().swappiness()),
+            (Version::V1, true) => self.set_swappiness(PROTECTED_SWAPPINESS.into()),
+            (Version::V1, false) => self.set_swappiness(self.parent().swappiness()),
             (Version::V2, true) => write(&self.folder.join("memory.low"), "max"),
             (Version::V2, false) => write(&self.folder.join("memory.low"), 0),
         }
@@ -273,8 +269,16 @@ impl MemoryController {
         self.number("memory.swappiness").unwrap_or(0).max(SWAPPINESS.into())
     }
 
+    /// V1 goes by the value of the cgroup that has the page, so the members of a stack get it too.
+    fn set_swappiness(&self, swappiness: u64) -> io::Result<()> {
+        for member in folders_in(&self.folder) {
+            write(&member.join("memory.swappiness"), swappiness).ok();
+        }
+        write(&self.folder.join("memory.swappiness"), swappiness)
+    }
+
     pub(super) fn bytes_of(&self, pages: Pages) -> io::Result<u64> {
-        let stat = self.read("memory.stat")?;
+        let stat = self.stat()?;
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
         Ok(match pages {
             // With those on their way to the swap, which no process maps any more.
@@ -290,7 +294,7 @@ impl MemoryController {
             Version::V2 => "file_writeback",
         };
         let began = Instant::now();
-        while value_of(&self.read("memory.stat")?, key) >= Some(UNLISTED_BYTES) && began.elapsed() < WRITES_WITHIN {
+        while value_of(&self.stat()?, key) >= Some(UNLISTED_BYTES) && began.elapsed() < WRITES_WITHIN {
             thread::sleep(LOOK_AT_WRITES_EVERY);
         }
         Ok(())
@@ -330,14 +334,13 @@ impl MemoryController {
         let bytes = bytes.min(pageable_bytes.saturating_sub(UNSQUEEZED_BYTES));
         let limit_bytes = self.number("memory.limit_in_bytes")?;
         let usual = self.number("memory.swappiness")?;
-        let file = self.folder.join("memory.swappiness");
         // Linux before 5.8 takes at most 100.
-        write(&file, swappiness).ok();
+        self.set_swappiness(swappiness.into()).ok();
         let squeezed = self.total().and_then(|total| self.set_limit(total.saturating_sub(bytes)));
         let restored = self.set_limit(limit_bytes);
         // `protect` may have written another meanwhile.
         if self.number("memory.swappiness")? == u64::from(swappiness) {
-            write(&file, usual)?;
+            self.set_swappiness(usual)?;
         }
         restored.and(squeezed)
     }
@@ -447,6 +450,15 @@ impl MemoryController {
         }
     }
 
+    /// The figures of `memory.stat` that count the cgroups below it too.
+    fn stat(&self) -> io::Result<String> {
+        let all = self.read("memory.stat")?;
+        Ok(match self.version {
+            Version::V1 => all.split_inclusive('\n').filter_map(|line| line.strip_prefix("total_")).collect(),
+            Version::V2 => all,
+        })
+    }
+
     fn number(&self, file: &str) -> io::Result<u64> {
         self.read(file)?.trim().parse().map_err(io::Error::other)
     }
@@ -454,6 +466,21 @@ impl MemoryController {
     fn read(&self, file: &str) -> io::Result<String> {
         fs::read_to_string(self.folder.join(file))
     }
+}
+
+/// The processes of one cgroup.
+pub(super) fn processes_in(folder: &Path) -> Vec<i32> {
+    read_lossy(folder.join("cgroup.procs")).lines().filter_map(|pid| pid.parse().ok()).collect()
+}
+
+/// The same, with those of the cgroups below it.
+pub(super) fn processes_below(folder: &Path) -> Vec<i32> {
+    folders_in(folder).flat_map(|below| processes_below(&below)).chain(processes_in(folder)).collect()
+}
+
+fn folders_in(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path())
 }
 
 /// Writes a control file in one call.

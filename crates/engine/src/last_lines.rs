@@ -29,11 +29,13 @@ pub(super) struct LastLines {
     marked: bool,
     concurrency: u32,
     is_service: bool,
+    /// No other line of a member's reaches an error.
+    keeps_stdout: bool,
 }
 
 impl LogSink for LastLines {
     fn line(&self, stream: Stream, activation: Option<&str>, text: &str) {
-        if stream == Stream::Stderr
+        if (stream == Stream::Stderr || self.keeps_stdout)
             && activation.is_none()
             && let Some(kept) = &mut *self.stderr.lock()
         {
@@ -59,7 +61,14 @@ impl LastLines {
             marked,
             concurrency,
             is_service: spec.service.is_some(),
+            keeps_stdout: false,
         })
+    }
+
+    /// For one run of a stack's member.
+    pub(super) fn of_member(sink: Arc<dyn LogSink>) -> Arc<Self> {
+        let stderr = Mutex::new(Some(VecDeque::new()));
+        Arc::new(Self { sink, stderr, marked: true, concurrency: 1, is_service: true, keeps_stdout: true })
     }
 
     pub(super) fn new_rate(&self) -> OutputRate {

@@ -110,6 +110,10 @@ impl ContainerSpec {
         self.service.as_ref()?.one_off.as_ref()
     }
 
+    pub(crate) fn stack(&self) -> Option<&service::StackSpec> {
+        self.service.as_ref()?.stack.as_ref()
+    }
+
     pub(crate) fn lease(&self) -> Option<&Arc<service::KeeperLease>> {
         self.service.as_ref()?.lease.as_ref()
     }
@@ -390,6 +394,9 @@ pub enum EngineError {
     /// The operation certainly did not happen, because the engine is unreachable.
     #[error("{0}")]
     Away(String),
+    /// A port takes no connections, although its container lives on. Nothing was sent.
+    #[error("{0}")]
+    Closed(String),
     /// The operation may or may not have happened.
     #[error("{0}")]
     Indeterminate(String),

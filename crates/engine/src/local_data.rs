@@ -162,6 +162,11 @@ impl Tree {
     }
 }
 
+/// Judges a file by its name and its first bytes.
+pub fn is_database(path: &Path) -> bool {
+    has_database_name(path) || open(path, 0).is_ok_and(has_signature)
+}
+
 /// For a file that the program has written.
 pub(crate) fn is_named_as_data(path: &Path) -> bool {
     has_database_name(path) && !path.iter().any(holds_no_data)
@@ -179,7 +184,7 @@ pub fn empty(folder: &Path) -> io::Result<()> {
 }
 
 /// Whether a `VOLUME` of an image at this path is not meant to outlive its container.
-pub(crate) fn is_scratch(path: &Path) -> bool {
+pub fn is_scratch(path: &Path) -> bool {
     SCRATCH.iter().any(|scratch| path.starts_with(scratch))
 }
 

@@ -29,6 +29,21 @@ pub trait LogSink: Send + Sync + std::fmt::Debug {
     fn end(&self, stream: Stream, activation: &str);
 }
 
+/// Puts a text before each line of a service.
+#[derive(Debug)]
+pub struct Prefixed {
+    pub prefix: String,
+    pub sink: std::sync::Arc<dyn LogSink>,
+}
+
+impl LogSink for Prefixed {
+    fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
+        self.sink.line(stream, None, &[&self.prefix, text].concat());
+    }
+
+    fn end(&self, _: Stream, _: &str) {}
+}
+
 /// Splits a byte stream into lines, regardless of chunk boundaries.
 #[derive(Debug)]
 pub struct LineParser {

@@ -3,6 +3,7 @@
 //! - `rule`: what a container may reach; `host` reads the routes on which that depends.
 //! - `relay`: makes the connections of the process engine's containers; `firewall` filters those of Docker's.
 //! - `warden`: hands out sockets of the network; `door` is the agent's side of that.
+//! - `gateway`: the way into and out of the network of a stack's members.
 //! - `listeners`: the listening sockets of a network.
 //! - `visitor`: the address from which requests reach a server.
 //! - `siblings`: where a container calls the services of its namespace; `internal` is the same for its TCP services.
@@ -12,6 +13,7 @@
 pub mod buffers;
 pub(crate) mod door;
 pub(crate) mod firewall;
+pub(crate) mod gateway;
 mod host;
 mod interfaces;
 pub mod internal;

@@ -19,6 +19,7 @@ mod socket;
 mod tests;
 pub(crate) mod timeouts;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use embermesh_http::exec::Command;
 use embermesh_types::service::Service;
+use embermesh_types::stack::Stack;
 pub(crate) use embermesh_types::variables::VOLUME as VOLUME_VARIABLE;
 use http::HeaderMap;
 use tokio::net::UnixListener;
@@ -33,6 +35,8 @@ use tokio::sync::mpsc;
 
 pub use self::hurry::{Hurry, Progress};
 pub use self::keeper_lease::KeeperLease;
+use crate::UploadedImage;
+use crate::bundle::Bundle;
 use crate::network::visitor;
 use crate::process::volume_link;
 
@@ -75,6 +79,21 @@ pub struct ServiceSpec {
     pub lease: Option<Arc<KeeperLease>>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,
+    pub stack: Option<StackSpec>,
+}
+
+/// What an engine needs for the members of a stack. An adoption needs only the model.
+#[derive(Debug, Clone)]
+pub struct StackSpec {
+    /// With the values of its secret texts.
+    pub model: Arc<Stack>,
+    /// By member.
+    pub uploads: BTreeMap<String, UploadedImage>,
+    /// The images for which [`Guards::pulled_image`](crate::Guards::pulled_image) holds.
+    pub must_be_pulled: BTreeSet<String>,
+    pub files: Option<Arc<dyn Bundle>>,
+    /// Then all members have to come up. Otherwise the front serves what it can.
+    pub is_trial: bool,
 }
 
 /// The folders that outlive a service's container. The engine sees to it that no container of an earlier epoch still has them.

@@ -51,6 +51,9 @@ pub struct Command {
     /// The program and its arguments. Empty for a shell.
     pub words: Vec<String>,
     pub terminal: Option<Terminal>,
+    /// In a stack. The node takes it from the service's name, and by default it is the front.
+    #[serde(skip)]
+    pub member: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

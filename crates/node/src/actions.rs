@@ -37,6 +37,7 @@ pub(crate) mod catalog;
 mod exchange;
 pub(crate) mod parameters;
 pub mod registry;
+mod stack_secrets;
 pub(crate) mod target;
 mod urls;
 pub(crate) mod variables;
@@ -267,6 +268,7 @@ impl Actions {
         if let Change::Action(change) = &change {
             self.check_labels(change, before.as_deref())?;
             self.check_host_name(change, before.as_deref())?;
+            self.check_stacks_are_known(change, before.as_deref())?;
             self.registry().set_default_ceilings(self.membership.default_ceilings());
         }
         let references = change.needs().iter().take(MAX_SEQUENCE_ACTIONS);

@@ -39,6 +39,7 @@ mod service_events;
 mod service_logs;
 mod signs_of_work;
 mod sleep;
+mod stacks;
 pub(crate) mod start;
 mod start_errors;
 pub(crate) mod table;
@@ -452,6 +453,7 @@ impl Containers {
                 lease,
                 stop_timeout: stop_timeout_of(entry),
                 busy: self.serve_busy_socket(container, &grants),
+                stack: None,
                 settings,
             }),
         };

@@ -113,6 +113,8 @@ impl Ingress {
             let port = if is_on_80 && authority.port().is_none() { ":80" } else { "" };
             return Err(Refusal::Moved(format!("https://{authority}{port}{}", heads::target(&head))));
         }
+        let port = action.port_at(&host);
+        let is_public = service.public && port.is_none_or(|port| !port.private);
         let mut session = None;
         let mut forbids_frames = false;
         if let Some(authenticator) = &self.authenticator {
@@ -123,12 +125,15 @@ impl Ingress {
             match head.uri.path() {
                 access::SIGN_IN => return Box::pin(visit.sign_in(body)).await,
                 access::SIGN_OUT => return visit.sign_out(),
-                _ if service.public => {}
+                _ if is_public => {}
                 _ => session = Some(visit.admit(token.as_deref())?),
             }
             forbids_frames = session.is_some() && visit.may_be_foreign_frame();
         }
-        if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
+        if port.is_none()
+            && service.health.as_deref() == Some(head.uri.path())
+            && matches!(head.method, Method::GET | Method::HEAD)
+        {
             return self.health(action);
         }
         self.seat(&action.namespace, activity)?;
@@ -139,8 +144,11 @@ impl Ingress {
             head.headers.remove(IF_NONE_MATCH);
             head.headers.remove(IF_MODIFIED_SINCE);
         }
+        if let Some(port) = port {
+            head.extensions.insert(port.at.clone());
+        }
         let mut response = self.pass_on(action, head, body).await?;
-        if self.authenticator.is_some() && !service.public {
+        if self.authenticator.is_some() && !is_public {
             caches::make_private(response.headers_mut());
         }
         if forbids_frames {

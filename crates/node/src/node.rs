@@ -253,7 +253,9 @@ impl Node {
         connection: Box<dyn Stream>,
     ) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
-            let opened = self.0.services.connect(&service, client).await.map_err(|error| error.to_string())?;
+            let endpoint = service.service().and_then(|it| it.main_endpoint()).ok_or("it is no TCP service")?;
+            let opened =
+                self.0.services.connect(&service, endpoint, client).await.map_err(|error| error.to_string())?;
             opened.attend(connection).await;
             Ok(())
         })

@@ -48,6 +48,7 @@ use crate::operate::faults::Faults;
 use crate::operate::status::veto_views;
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
+use crate::services::Services;
 use crate::telemetry::event_view::{end_words, kind_name};
 use crate::volumes::Volumes;
 use crate::volumes::mesh::MeshVolumes;
@@ -68,6 +69,7 @@ pub(crate) struct Operations {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) actions: Arc<Actions>,
     pub(crate) containers: Arc<Containers>,
+    pub(crate) services: Arc<Services>,
     pub(crate) records: Arc<Records>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) replication: Arc<Replication>,

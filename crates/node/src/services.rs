@@ -15,6 +15,7 @@ mod gate;
 mod holder;
 mod local;
 mod owner;
+mod published;
 mod pump;
 pub(crate) mod queue;
 mod relay;
@@ -36,6 +37,7 @@ use embermesh_core::node::Outage;
 use embermesh_core::{ContainerId, Input};
 use embermesh_engine::service::Body;
 use embermesh_http::Stream;
+use embermesh_types::ports::Endpoint;
 use embermesh_types::service::Workload;
 use futures::FutureExt as _;
 use http::{Method, Request, Response, StatusCode, request};
@@ -45,6 +47,7 @@ use hyper_util::rt::TokioIo;
 
 pub(crate) use self::error::Error;
 pub(crate) use self::exec::{Exec, Target};
+use self::published::Published;
 use self::pump::{Break, Sink, Tunnel, pump};
 use self::report::Report;
 use self::seats::Seats;
@@ -67,6 +70,7 @@ use crate::tenants::Ticket;
 /// Serves requests to services, as their origin and for peers.
 pub(crate) struct Services {
     seats: Seats,
+    published: Published,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     membership: Arc<Membership>,
@@ -86,7 +90,7 @@ enum Errand {
     Request,
     /// It goes to the container's engine, and not to its server.
     Command(Box<Exec>),
-    /// To a TCP service, from that container or from `embermesh forward`.
+    /// From that container, or else from `embermesh forward` or a published port.
     Connection {
         client: Option<ContainerId>,
     },
@@ -113,6 +117,11 @@ impl Offer {
         if let Errand::Command(exec) = &self.errand { Some(exec) } else { None }
     }
 
+    /// `None` for the service's main port.
+    fn endpoint(&self) -> Option<&Endpoint> {
+        self.head.extensions.get()
+    }
+
     fn may_upgrade(&self) -> bool {
         !matches!(self.errand, Errand::Request)
             || (self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE))
@@ -120,11 +129,13 @@ impl Offer {
 }
 
 impl Errand {
-    fn check(&self, action: &Action) -> Result<(), Error> {
+    fn check(&self, action: &Action, endpoint: Option<&Endpoint>) -> Result<(), Error> {
         let why = match (self, action.service().map(|service| service.workload())) {
             (Self::Request, Some(Workload::Tcp)) => "it is a TCP service, and takes no HTTP requests from the mesh",
             (Self::Request, Some(Workload::Worker)) => "it is a worker, and takes no requests",
-            (Self::Connection { .. }, Some(Workload::Http | Workload::Worker)) => "it is no TCP service",
+            (Self::Connection { .. }, Some(Workload::Http | Workload::Worker)) if endpoint.is_none() => {
+                "it is no TCP service"
+            }
             _ => return Ok(()),
         };
         Err(Error::NotRun(why.to_owned()))
@@ -147,7 +158,15 @@ impl Services {
         keyring: Option<Arc<Keyring>>,
         context: Arc<Context>,
     ) -> Self {
-        Self { seats: Seats::among(most_connections()), actions, containers, membership, keyring, context }
+        Self {
+            seats: Seats::among(most_connections()),
+            published: Published::default(),
+            actions,
+            containers,
+            membership,
+            keyring,
+            context,
+        }
     }
 
     /// Why the service is down, if it is. This may cause another try to start it.
@@ -186,7 +205,7 @@ impl Services {
         ticket: Option<Ticket>,
         report: &mut Report,
     ) -> Result<Response<Body>, Error> {
-        Errand::Request.check(action)?;
+        Errand::Request.check(action, None)?;
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let tokens = Tokens::take(&mut head.headers);

@@ -86,7 +86,8 @@ async function deployment(namespace, service) {
     const { revisions } = await call(route`mesh/v1/namespaces/${namespace}/history/${service}`);
     Object.assign(read, { version, revisions });
   }
-  const { tcp, port, worker, always_on, release, release_timeout_ms = 300e3 } = exec.service ?? {};
+  const { tcp, port, worker, always_on, release, release_timeout_ms = 300e3, stack, ports = [] } = exec.service ?? {};
+  const published = ports.filter((one) => one.published);
   const rows = read.revisions.map((one) => [one.revision, one.version, clock(one.updated_ms), one.changes.join(', ') || '–']);
   return [
     card('Deployment', null, facts({
@@ -96,6 +97,8 @@ async function deployment(namespace, service) {
       command: exec.service?.run && h('code', {}, exec.service.run),
       'release command': release && [h('code', {}, release), ` within ${time(release_timeout_ms * 1e3)}`],
       image: exec.image,
+      members: stack && Object.entries(stack.members).map(([name, { image }]) => h('div', {}, h('b', {}, name), ` ${image}`)),
+      'published ports': published.length > 0 && published.map((one) => h('div', {}, `${one.published} → ${one.at}`)),
       [tcp ? 'ready after' : 'ready at']: exec.service?.ready,
       volume: exec.service?.volume && await volume(namespace, exec.service.volume),
       version,
@@ -105,7 +108,8 @@ async function deployment(namespace, service) {
 }
 
 /** @typedef {Partial<Texts<'run' | 'ready' | 'release'> & Record<'tcp' | 'worker' | 'always_on', boolean>
- * & Record<'port' | 'release_timeout_ms', number> & {volume: Volume}>} Settings */
+ * & Record<'port' | 'release_timeout_ms', number> & {volume: Volume, stack: Stack, ports: {at: string, published?: number}[]}>} Settings */
+/** @typedef {{members: Record<string, {image: string}>}} Stack */
 /** @typedef {{size_mb: number, place?: Texts<'id' | 'node'>}} Volume */
 
 /** @type {(namespace: string, wanted: Volume) => Promise<string>} */

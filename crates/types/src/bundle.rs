@@ -30,6 +30,16 @@ pub struct Piece {
     pub bytes: u64,
 }
 
+/// A reference to a bundle of the action's namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BundleRef {
+    /// Of its manifest.
+    pub hash: String,
+    /// A node takes this from the manifest, whatever its client says.
+    #[serde(default)]
+    pub bytes: u64,
+}
+
 /// A node's answer to a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {

@@ -1,5 +1,7 @@
 //! The bodies of the routes for deployments, rollbacks and secrets.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The largest value of a secret. Linux allows twice that for an environment variable.
@@ -49,6 +51,9 @@ pub struct Deployed {
     /// Where the containers of its namespace reach a TCP service, as `NAME.internal:PORT`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub internal_addr: Option<String>,
+    /// The TCP ports of the nodes that lead to the service, each with its port there.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub published: BTreeMap<u16, String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -12,6 +12,23 @@ use serde_json::{Map, Value};
 pub const CONFIG_FILE: &str = "config.json";
 pub const MANIFEST_FILE: &str = "manifest.json";
 pub const MAX_CONFIG_BYTES: u64 = 1 << 20;
+pub const MAX_NAME_BYTES: usize = 512;
+/// Those of a service's image: Docker's usual ones, except two. `NET_RAW` would send packets past the firewall, and `MKNOD` would
+/// put devices on the host's disk, in a volume.
+pub const CAPABILITIES: [&str; 12] = [
+    "AUDIT_WRITE",
+    "CHOWN",
+    "DAC_OVERRIDE",
+    "FOWNER",
+    "FSETID",
+    "KILL",
+    "NET_BIND_SERVICE",
+    "SETFCAP",
+    "SETGID",
+    "SETPCAP",
+    "SETUID",
+    "SYS_CHROOT",
+];
 
 /// Docker's and Rust's names of the processors for which they differ.
 const PROCESSORS: [(&str, &str); 4] =
@@ -48,6 +65,23 @@ pub struct RootFs {
 pub struct Files {
     pub config: String,
     pub layers: Vec<String>,
+}
+
+/// Whether it has the characters of `host:port/path/name:tag@digest`. The engine checks the rest.
+pub fn is_name(image: &str) -> bool {
+    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/' | ':' | '@');
+    let fits = image.len() <= MAX_NAME_BYTES && image.starts_with(|c: char| c.is_ascii_alphanumeric());
+    fits && !image.contains("..") && image.chars().all(plain)
+}
+
+pub fn is_id(text: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && digits.bytes().all(is_digit))
+}
+
+/// Whether it can be the name of a processor.
+pub fn is_arch(text: &str) -> bool {
+    text.len() <= 32 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Rust's name of the processor that Docker calls `architecture`.

@@ -1,10 +1,14 @@
 //! A service is an action whose program is an ordinary server, or a worker.
 
+use std::collections::BTreeSet;
 use std::ops::{Not, RangeInclusive};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::json::Json;
+use crate::ports::{Endpoint, Port};
+use crate::stack::{self, Stack};
 use crate::text::shortened;
 use crate::volume::Volume;
 
@@ -24,6 +28,7 @@ pub const FORWARD_PROTOCOL: &str = "embermesh-forward";
 pub const RELEASE_PREFIX: &str = "release: ";
 
 const MOST_HOSTS: usize = 32;
+const MOST_PORTS: usize = 128;
 const MOST_DOMAINS: usize = 256;
 const MAX_COMMAND_BYTES: usize = 4096;
 const MAX_PATH_BYTES: usize = 1024;
@@ -88,6 +93,12 @@ pub struct Service {
     pub release: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub release_timeout_ms: Option<u64>,
+    /// Beside `port`, which is among them only if it is published.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<Port>,
+    /// In place of a command or an image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<Arc<Stack>>,
 }
 
 impl Service {
@@ -113,6 +124,50 @@ impl Service {
     pub fn release_patience_ms(&self) -> Option<u64> {
         let given = self.release_timeout_ms.filter(|ms| RELEASE_TIMEOUTS_MS.contains(ms));
         self.release.as_ref().map(|_| given.unwrap_or(USUAL_RELEASE_TIMEOUT_MS))
+    }
+
+    /// Those of all its ports.
+    pub fn all_hosts(&self) -> impl Iterator<Item = &String> {
+        self.hosts.iter().chain(self.ports.iter().flat_map(|port| &port.hosts))
+    }
+
+    /// The ports of the nodes that lead to it, each with its own.
+    pub fn published(&self) -> impl Iterator<Item = (u16, &Endpoint)> {
+        self.ports.iter().filter_map(|port| Some((port.published?, &port.at)))
+    }
+
+    /// Where its `port` is.
+    pub fn main_endpoint(&self) -> Option<Endpoint> {
+        Some(Endpoint { member: self.stack.as_ref().map(|stack| stack.front.clone()), port: self.port? })
+    }
+
+    /// The first of its ports that has this number.
+    pub fn endpoint_at(&self, port: u16) -> Option<Endpoint> {
+        let further = self.ports.iter().map(|further| further.at.clone());
+        self.main_endpoint().into_iter().chain(further).find(|endpoint| endpoint.port == port)
+    }
+
+    /// Where `embermesh forward` leads. An error follows the service's name.
+    pub fn forwarded(&self, member: Option<String>, port: Option<u16>) -> Result<Endpoint, &'static str> {
+        let usual = match self.stack.as_ref().zip(member.as_ref()) {
+            Some((stack, member)) => {
+                stack.members.get(member).and_then(|it| it.port).ok_or("has no known port: give --port")
+            }
+            None => self.port.filter(|_| self.tcp).ok_or("is no TCP service: give --port"),
+        };
+        let member = member.or_else(|| Some(self.stack.as_ref()?.front.clone()));
+        Ok(Endpoint { member, port: port.map_or(usual, Ok)? })
+    }
+
+    /// Fails unless it names a member exactly if this is a stack.
+    pub fn check_endpoint(&self, endpoint: &Endpoint) -> Result<(), String> {
+        let shown = shortened(&endpoint.to_string(), 80).escape_debug().to_string();
+        match (&self.stack, &endpoint.member) {
+            (None, None) => Ok(()),
+            (None, Some(_)) => Err(format!("it is no stack, so its port `{shown}` can't name a member")),
+            (Some(stack), Some(member)) if stack.members.contains_key(member) => Ok(()),
+            (Some(stack), _) => Err(format!("its port `{shown}` has to name one of its members: {}", stack.names())),
+        }
     }
 
     pub fn ready_command(&self) -> Option<&str> {
@@ -143,10 +198,12 @@ impl Service {
         if self.port == Some(0) {
             return Err("its port is 0: give 1 to 65535".to_owned());
         }
-        if self.hosts.len() > MOST_HOSTS {
-            return Err(format!("it has {} hosts: give at most {MOST_HOSTS}", self.hosts.len()));
+        self.check_ports()?;
+        self.check_stack()?;
+        if self.all_hosts().count() > MOST_HOSTS {
+            return Err(format!("it has {} hosts: give at most {MOST_HOSTS}", self.all_hosts().count()));
         }
-        for given in &self.hosts {
+        for given in self.all_hosts() {
             let plain = host(given)?;
             if plain != *given {
                 return Err(format!("write its host as `{plain}`"));
@@ -160,6 +217,39 @@ impl Service {
         }
         self.volume.iter().try_for_each(|volume| volume.check(self.run.is_none()))?;
         self.ready.iter().filter(|_| !self.tcp).chain(&self.health).try_for_each(|given| path(given).map(drop))
+    }
+
+    fn check_ports(&self) -> Result<(), String> {
+        if self.ports.len() > MOST_PORTS {
+            return Err(format!("it has {} ports: give at most {MOST_PORTS}", self.ports.len()));
+        }
+        let mut hosts = BTreeSet::from_iter(&self.hosts);
+        let mut published = BTreeSet::new();
+        for port in &self.ports {
+            self.check_endpoint(&port.at)?;
+            let at = &port.at;
+            if port.web && self.workload() != Workload::Http || !port.web && !port.hosts.is_empty() {
+                return Err(format!("its port {at} can have a host name only as a web port of a web service"));
+            }
+            if let Some(host) = port.hosts.iter().find(|host| !hosts.insert(host)) {
+                return Err(format!("its host `{}` leads to two ports: give it once", shortened(host, 80)));
+            }
+            if let Some(public) = port.published.filter(|public| *public == 0 || !published.insert(*public)) {
+                return Err(format!("its port {at} can't be published as {public}: give another, from 1 to 65535"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_stack(&self) -> Result<(), String> {
+        let Some(stack) = &self.stack else { return Ok(()) };
+        if self.run.is_some() || self.image_run.is_some() || self.release.is_some() {
+            return Err("a stack has no --run and no --release: its Compose file has the commands".to_owned());
+        }
+        if self.volume.as_ref().is_none_or(|volume| volume.paths != [stack::VOLUME_PATH]) {
+            return Err(format!("a stack has one volume, with the path {}: leave --volume out", stack::VOLUME_PATH));
+        }
+        stack.check()
     }
 
     /// Refuses the options that only another workload has.
@@ -220,6 +310,10 @@ impl Service {
             ("always-on", Some(self.always_on.to_string())),
             ("release", self.release.clone()),
             ("release-timeout", self.release_timeout_ms.map(|ms| format!("{ms}ms"))),
+            (
+                "ports",
+                Some(Vec::from_iter(self.ports.iter().map(Port::to_string)).join(", ")).filter(|it| !it.is_empty()),
+            ),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

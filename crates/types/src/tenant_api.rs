@@ -10,6 +10,8 @@ use crate::json::Json;
 pub const REQUIRE: &str = "require";
 /// The list of the domains in which a namespace's services may have hosts.
 pub const DOMAINS: &str = "domains";
+/// The list of the TCP ports that a namespace's services may publish.
+pub const PORTS: &str = "ports";
 /// Begins the names of the numbers that only a custom policy reads.
 pub const CUSTOM: &str = "x_";
 

@@ -178,11 +178,11 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
         return code::print(&answer.parse::<Before>()?.exec, node, output).await;
     }
     let action: Action = answer.parse()?;
-    if args.url && action.exec.service.is_some() {
+    if let Some(service) = action.exec.service.as_ref().filter(|_| args.url) {
         let off =
             || CommandError::Conflict("this node has no ingress: start its agent with --ingress ADDR:PORT".into());
         // The first one works only on the node's host.
-        output.line(action.urls.get(1).or(action.urls.first()).ok_or_else(off)?)?;
+        output.line(action.urls.get(usize::from(!service.hosts.is_empty())).ok_or_else(off)?)?;
     } else if args.url {
         let mut name = args.name.clone();
         // The URL of a web action has no `_`.
@@ -476,7 +476,12 @@ fn action_details(action: &Action) -> String {
     let counts = counts.into_iter().filter_map(|(name, count)| Some((name, count?.to_string())));
     let image = || action.exec.image.clone().map(|image| ("image", image));
     let service = action.exec.service.iter().flat_map(|service| image().into_iter().chain(service.settings()));
-    let service = service.chain(action.urls.iter().map(|url| ("url", url.clone())));
+    let stack = action.exec.service.as_ref().and_then(|service| service.stack.as_ref());
+    let members = stack
+        .into_iter()
+        .flat_map(|stack| &stack.members)
+        .map(|(name, it)| ("member", format!("{name} ({})", it.image)));
+    let service = service.chain(members).chain(action.urls.iter().map(|url| ("url", url.clone())));
     details(
         always.into_iter().chain(counts).chain(service).chain(action.price.map(|price| ("price", price_words(price)))),
     )

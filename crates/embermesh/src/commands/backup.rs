@@ -364,7 +364,8 @@ fn annotations(body: &Body) -> Vec<KeyValue> {
 fn secrets_of(body: &Body) -> Vec<String> {
     let variables = annotations(body).into_iter().find(|annotation| annotation.key == SECRET_ENV);
     let variables: BTreeMap<String, String> = variables.and_then(|it| it.value.read()).unwrap_or_default();
-    variables.into_values().collect()
+    let exec = body.get("exec").and_then(Json::read::<serde_json::Value>).unwrap_or_default();
+    variables.into_values().chain(exec["service"]["stack"]["secret"].as_str().map(str::to_owned)).collect()
 }
 
 /// Omits empty code, because a container gets the same `/init` with empty code as with none.

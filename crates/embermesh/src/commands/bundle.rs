@@ -73,7 +73,17 @@ impl Bundle {
 
 /// How much longer a node may take to publish an action with this `exec`.
 pub(super) fn transfer_time(exec: &Value) -> Duration {
-    if exec["bundle"].is_string() || exec["image_bundle"].is_string() { TRANSFER } else { Duration::ZERO }
+    let has_bundle =
+        exec["bundle"].is_string() || exec["image_bundle"].is_string() || exec["service"]["stack"].is_object();
+    if has_bundle { TRANSFER } else { Duration::ZERO }
+}
+
+/// /tmp is often in memory.
+pub(super) fn large_file() -> io::Result<File> {
+    match std::env::var_os("TMPDIR") {
+        Some(_) => tempfile::tempfile(),
+        None => tempfile::tempfile_in("/var/tmp").or_else(|_| tempfile::tempfile()),
+    }
 }
 
 pub(super) fn piece_of(bytes: &[u8]) -> Piece {

@@ -1,4 +1,4 @@
-//! The user's cache, with installed modules and the hashes of large folders. Deleting it loses nothing.
+//! The user's cache, with installed modules and the hashes of large folders and images. Deleting it loses nothing.
 
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File};

@@ -4,6 +4,7 @@ mod commands;
 mod image;
 mod install;
 mod origin;
+mod ports;
 mod procfile;
 mod project;
 mod reach;
@@ -11,6 +12,7 @@ mod release;
 mod repeats;
 mod saves;
 mod service;
+mod stack;
 mod target;
 
 use std::path::Path;
@@ -26,17 +28,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
-use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
+use self::image::{Terms, Uploaded};
 use self::install::{Installer, Platform};
 use self::reach::Reach;
 use self::saves::Saves;
+use self::stack::Compose;
+pub(super) use self::stack::show_plan;
 use super::action::{Before, Change};
 use super::source::Source;
-use super::{CommandError, Exit, bundle, code, progress, referrers};
+use super::{CommandError, Exit, bundle, code, compose, progress, referrers};
 use crate::commands::cli::action::RollbackArgs;
 use crate::commands::cli::app_file::APP_FILE;
-use crate::commands::cli::deploy::{DeployArgs, PackArgs, ServiceArgs};
+use crate::commands::cli::deploy::{ComposeArgs, DeployArgs, PackArgs, ServiceArgs};
 use crate::commands::cli::values::ActionName;
 use crate::commands::client::{Answer, Client, encoded};
 use crate::commands::output::{Output, table, utc, visible};
@@ -83,7 +87,9 @@ pub(super) async fn run(client: &Client, args: &DeployArgs, output: &mut Output<
 
 async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let mut args = DeployArgs { pack: args.pack.without(&args.settings.env_file, &args.file), ..args.clone() };
-    let name = args.name.clone().or(args.default_name.clone()).map_or_else(|| name_of(&args.file), Ok)?;
+    let compose = Box::pin(read_compose(&mut args, output)).await?;
+    let own_name = || compose.as_ref().map_or_else(|| name_of(&args.file), Compose::name);
+    let name = args.name.clone().or(args.default_name.clone()).map_or_else(own_name, Ok)?;
     if !args.server_key.is_empty() && is_worker(client, &args, &name).await? {
         args.drop_server_keys();
     }
@@ -104,6 +110,9 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         packed_with: args.pack.clone(),
         own_revision: None,
     };
+    if let Some(compose) = &compose {
+        return Box::pin(deployment.deploy_stack(compose, output)).await;
+    }
     if args.list {
         return deployment.list(output).await;
     }
@@ -111,7 +120,14 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         output.remark("note: --web-secure true makes a new secret for each command; `embermesh action get` shows it");
     }
     if !args.watch {
-        return deployment.deploy(output).await;
+        let deployed = deployment.deploy(output).await;
+        if let Some(file) = compose::file_in(args.file.as_ref()).filter(|_| !matches!(deployed, Ok(Exit::Ok))) {
+            output.remark(&format!(
+                "note: a folder is deployed as code. For its Compose file, run `embermesh deploy {}`",
+                file.display()
+            ));
+        }
+        return deployed;
     }
     let mut saves = Saves::of(Path::new(&args.file), &args.pack)?;
     let app_file = || std::fs::read(Path::new(&args.file).join(APP_FILE)).ok();
@@ -129,6 +145,22 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
             output.remark(&format!("warning: {APP_FILE} has changed: restart this command to apply the change"));
         }
     }
+}
+
+/// `None` unless the command names a Compose file. Then Compose takes the env files.
+async fn read_compose(args: &mut DeployArgs, output: &mut Output<'_>) -> Result<Option<Compose>, CommandError> {
+    if !args.names_compose_file() {
+        return match (args.compose != ComposeArgs::default(), args.no_upload && args.settings.image.is_none()) {
+            (true, _) => {
+                Err(CommandError::Usage("--profile and --override are for a Compose file: leave them out".to_owned()))
+            }
+            (_, true) => Err(CommandError::Usage("--no-upload needs --image, or a Compose file".to_owned())),
+            _ => Ok(None),
+        };
+    }
+    let compose = Compose::read(args, output).await?;
+    args.settings.env_file.clear();
+    compose.check().map(|()| Some(compose))
 }
 
 /// Whether the options say so, or else the action is one.
@@ -279,7 +311,7 @@ impl Deployment<'_> {
 
     async fn image(&self, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
         let Some(image) = self.args.settings.image.as_ref().filter(|_| !self.args.no_upload) else { return Ok(None) };
-        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, output));
+        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, Terms::default(), output));
         Ok(self.image.get_or_try_init(|| upload).await?.as_ref())
     }
 

@@ -29,8 +29,8 @@ pub(super) async fn run(client: &Client, args: ExecArgs) -> Result<Exit, Command
     let has_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
     let terminal =
         has_terminal.then(|| Terminal { name: env::var("TERM").unwrap_or_else(|_| "xterm".to_owned()), size: size() });
-    let json =
-        serde_json::to_vec(&Command { words, terminal }).map_err(|error| CommandError::Input(error.to_string()))?;
+    let json = serde_json::to_vec(&Command { words, terminal, member: None })
+        .map_err(|error| CommandError::Input(error.to_string()))?;
     let mut path =
         format!("/mesh/v1/namespaces/{}/exec?service={}&fresh={fresh}", encoded(&name.namespace), encoded(&name.name));
     path.extend(container.map(|id| format!("&container={}", encoded(&id.to_string()))));

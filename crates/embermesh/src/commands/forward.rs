@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use embermesh_engine::network::internal::Connection;
 use embermesh_types::service::{FORWARD_PROTOCOL, Service};
+use embermesh_types::stack::Stack;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde::Deserialize as _;
@@ -18,6 +19,7 @@ use tokio::time::timeout;
 
 use super::{CommandError, Exit};
 use crate::commands::cli::forward::ForwardArgs;
+use crate::commands::cli::values::ActionName;
 use crate::commands::client::{Client, encoded};
 use crate::commands::output::Output;
 
@@ -29,14 +31,12 @@ const LONG_WAIT: Duration = Duration::from_secs(5);
 const MOST_CONNECTIONS: usize = 400;
 
 pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let ForwardArgs { name, port } = args;
-    let action: Value = client.get(&format!("{}?code=false", super::action::path(&name))).await?.parse()?;
-    let service = Service::deserialize(&action["exec"]["service"]).ok().filter(|service| service.tcp);
-    let Some(own_port) = service.and_then(|service| service.port) else {
-        return Err(CommandError::Usage(format!(
-            "{name} is no TCP service: only one that is deployed with --tcp is forwarded"
-        )));
-    };
+    let ForwardArgs { name, port, far_port } = args;
+    let (action, member) = find(client, &name).await?;
+    let service = Service::deserialize(&action["exec"]["service"]).ok();
+    let endpoint =
+        service.ok_or("is no TCP service: only services are forwarded").and_then(|it| it.forwarded(member, far_port));
+    let own_port = endpoint.map_err(|why| CommandError::Usage(format!("{name} {why}")))?.port;
     let port = port.unwrap_or(own_port);
     let unusable = |error: io::Error| {
         CommandError::Conflict(format!(
@@ -47,7 +47,11 @@ pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<
     let address = listener.local_addr().map_err(unusable)?;
     let json = json!({"address": address}).to_string();
     output.answer_lines(json.as_bytes(), &[format!("{address} leads to {name}; Ctrl-C ends that")])?;
-    let path = format!("/mesh/v1/namespaces/{}/forward?service={}", encoded(&name.namespace), encoded(&name.name));
+    let path = format!(
+        "/mesh/v1/namespaces/{}/forward?service={}&port={own_port}",
+        encoded(&name.namespace),
+        encoded(&name.name)
+    );
     let waits = Notify::new();
     let mut connections = FuturesUnordered::new();
     loop {
@@ -70,6 +74,21 @@ pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<
             }
         }
     }
+}
+
+/// The action's JSON, and the member if the name is `STACK/MEMBER`.
+async fn find(client: &Client, name: &ActionName) -> Result<(Value, Option<String>), CommandError> {
+    let get = async |name: &ActionName| {
+        client.get(&format!("{}?code=false", super::action::path(name))).await?.parse::<Value>()
+    };
+    if let Some((stack, member)) = name.name.split_once('/')
+        && let Ok(action) = get(&ActionName { namespace: name.namespace.clone(), name: stack.to_owned() }).await
+        && let Ok(stack) = Stack::deserialize(&action["exec"]["service"]["stack"])
+    {
+        stack.check_member(member).map_err(CommandError::Usage)?;
+        return Ok((action, Some(member.to_owned())));
+    }
+    Ok((get(name).await?, None))
 }
 
 async fn pass_on(client: &Client, path: &str, stream: TcpStream, waits: &Notify) -> Result<(), CommandError> {

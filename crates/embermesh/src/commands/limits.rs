@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::ByteSize;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, LimitsSet, REQUIRE, Usage, Used};
+use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, LimitsSet, PORTS, REQUIRE, Usage, Used};
 use hyper::Method;
 
 use super::{CommandError, Exit, Parts};
@@ -19,12 +19,13 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     let namespace = match command {
-        LimitsCommand::Set { namespace, numbers, require, domains, custom } => {
+        LimitsCommand::Set { namespace, numbers, require, domains, ports, custom } => {
             let numbers = numbers.0.into_iter().map(|(limit, most)| (limit.name().to_owned(), most));
             let numbers = numbers.chain(custom.into_iter().map(|(name, most)| (format!("{CUSTOM}{name}"), most)));
             let mut limits: BTreeMap<_, _> = numbers.map(|(name, most)| (name, most.as_ref().map(Json::of))).collect();
-            for (name, list) in
-                [(REQUIRE, require), (DOMAINS, domains)].into_iter().filter(|(_, list)| !list.is_empty())
+            for (name, list) in [(REQUIRE, require), (DOMAINS, domains), (PORTS, ports)]
+                .into_iter()
+                .filter(|(_, list)| !list.is_empty())
             {
                 limits.insert(name.to_owned(), Option::<Vec<_>>::from_iter(list).as_ref().map(Json::of));
             }
@@ -40,9 +41,9 @@ pub(super) async fn run(
         }
         LimitsCommand::Clear { namespace } => {
             let left = change(client, Method::PUT, &namespace, LimitsBody::default(), output).await?;
-            if left.parse::<LimitsBody>()?.limits.contains_key(DOMAINS) {
+            for name in left.parse::<LimitsBody>()?.limits.keys() {
                 output.remark(&format!(
-                    "note: its domains stay; `embermesh limits set {namespace} --domains none` removes them"
+                    "note: its {name} stay; `embermesh limits set {namespace} --{name} none` removes them"
                 ));
             }
             namespace

@@ -11,6 +11,7 @@ mod check;
 pub(crate) mod cli;
 pub(crate) mod client;
 mod code;
+mod compose;
 mod connect;
 mod context;
 mod deploy;
@@ -166,6 +167,7 @@ async fn dispatch(
     let connect = Box::pin(checked_client(target, environment, reach_of(&command)));
     match command {
         OperatorCommand::Context(command) => context::run(target, environment, command, output),
+        OperatorCommand::Deploy(args) if args.dry_run => deploy::show_plan(&args, output).await,
         OperatorCommand::Deploy(args) => deploy::run(&connect.await?, &args, output).await,
         OperatorCommand::Secret(command) => secret::run(&connect.await?, command, output).await,
         OperatorCommand::Volume(command) => volume::run(&connect.await?, command, output).await,

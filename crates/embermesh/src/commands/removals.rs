@@ -21,7 +21,7 @@ use crate::commands::output::{Output, visible};
 
 /// The fields whose values are names: the path, what a value is called, and the option that sets all of a list.
 /// A name that another replaces counts as removed.
-const NAMES: [(&str, &str, Option<&str>); 18] = [
+const NAMES: [(&str, &str, Option<&str>); 19] = [
     (SECRET_ENV, "secret", Some("--secret")),
     (REQUIRE_LABELS, "required label", Some("--require")),
     (PREFER_LABELS, "preferred label", Some("--prefer")),
@@ -30,6 +30,7 @@ const NAMES: [(&str, &str, Option<&str>); 18] = [
     ("exec.service.hosts", "host", Some("--host")),
     ("limits.require", "required label", Some("--require")),
     ("limits.domains", "domain", Some("--domains")),
+    ("limits.ports", "port", Some("--ports")),
     ("actions", "action", None),
     ("action", "action", None),
     ("trigger", "trigger", None),
@@ -54,9 +55,19 @@ const PUBLIC: [(&str, &str); 5] = [
 /// Annotations that are there only while they are true.
 const SWITCHES: [&str; 5] = [WEB_EXPORT, RAW_HTTP, FINAL, REQUIRE_AUTH, PROVIDE_API_KEY];
 
-/// What the node derives from other fields, and the forms of code, which new code replaces.
-const DERIVED: [&str; 7] =
-    ["borrows", "exec.binary", "exec.code", "exec.bundle", "exec.bundle_bytes", "exec.image_bundle", "exec.image_arch"];
+/// What the node derives from other fields, and the forms of code, which new code replaces. A stack and further
+/// ports are among a revision's changes.
+const DERIVED: [&str; 9] = [
+    "borrows",
+    "exec.binary",
+    "exec.code",
+    "exec.bundle",
+    "exec.bundle_bytes",
+    "exec.image_bundle",
+    "exec.image_arch",
+    "exec.service.ports",
+    "exec.service.stack",
+];
 
 /// All that can be removed from an entity, with the names by which it is shown. Any JSON object parses into this.
 #[derive(Debug, Default, Deserialize)]

@@ -17,6 +17,7 @@ use super::{CommandError, Exit, action, all_nodes, code, deploy};
 use crate::commands::cli::values::ActionName;
 use crate::commands::cli::volume::{ConfirmedArgs, VolumeArgs, VolumeCommand};
 use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::compose::{Project, is_compose_file};
 use crate::commands::output::{Output, human_duration, human_mb, table};
 use crate::commands::question;
 
@@ -53,7 +54,13 @@ pub(super) async fn run(
         }
         VolumeCommand::Recover(args) => recover::run(client, args, output).await,
         VolumeCommand::Save { volume, file } => tar::save(client, &find(client, &volume).await?, &file, output).await,
-        VolumeCommand::Fill { args, file, force } => tar::fill(client, args, &file, force, output).await,
+        VolumeCommand::Fill { args, file, force, env_file, compose } => {
+            let project = match is_compose_file(&file) {
+                true => Some(Box::pin(Project::open(&file, &compose, &env_file)).await?),
+                false => None,
+            };
+            tar::fill(client, args, (&file, project), force, output).await
+        }
         VolumeCommand::Delete(args) => delete(client, args, output).await,
     }
 }

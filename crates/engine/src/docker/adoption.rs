@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
+use bollard::models::ContainerSummary;
 use embermesh_host::data_dir::write_durably;
 
 use super::container::record::Record;
@@ -16,6 +16,7 @@ use super::engine::Shared;
 use super::keeper::{self, Absence};
 use super::labels::{self, OUTBOUND, VOLUME};
 use super::meter::Meter;
+use super::stacks::Cgroup;
 use crate::memory::{Charge, Held};
 use crate::{ContainerSpec, EngineError, Found};
 
@@ -37,6 +38,7 @@ pub(super) struct Leftover {
     pub(super) volume: Option<String>,
     pub(super) alone_since_ms: Option<u64>,
     pub(super) docker_id: String,
+    pub(super) stack: Option<Cgroup>,
     /// What a paused container holds.
     pub(super) held: Option<Held>,
     /// A clean shutdown recorded the container as idle.
@@ -68,11 +70,14 @@ impl Shared {
     }
 
     /// What the container holds, and its limit in MB.
-    async fn measure(&self, docker_id: &str) -> Option<(Held, u64)> {
+    async fn measure(&self, docker_id: &str, stack: Option<&Cgroup>) -> Option<(Held, u64)> {
         let inspected = self.api.inspect(docker_id).await.ok()?;
         let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
-        let held = Meter::of(&inspected.state?, docker_id)?.held()?;
-        Some((held, limit_mb))
+        let mut meter = Meter::of(&inspected.state?, docker_id)?;
+        if let Some(stack) = stack {
+            meter = meter.of_stack(stack.placement())?;
+        }
+        Some((meter.held(&[])?, limit_mb))
     }
 
     async fn read_leftover(
@@ -82,17 +87,14 @@ impl Shared {
         idle: &BTreeSet<String>,
         absence: &Absence,
     ) -> Option<Leftover> {
-        let paused = match listed.state? {
-            State::RUNNING => false,
-            State::PAUSED => true,
-            _ => return None,
-        };
+        let paused = keeper::is_paused(listed)?;
+        let stack = Cgroup::among(listed.labels.as_ref());
         let bound = || serde_json::from_slice(&fs::read(self.folder(&label).ok()?.binding()).ok()?).ok();
         let (action, revision) = self.owner.serves(listed).or_else(bound)?;
         let (namespace, action) = action.split_once('/')?;
         let docker_id = listed.id.clone()?;
         let record = Record::read(&self.folder(&label).ok()?);
-        let measured = if paused { self.measure(&docker_id).await } else { None };
+        let measured = if paused { self.measure(&docker_id, stack.as_ref()).await } else { None };
         let found = Found {
             id: record.as_ref().map_or(&label, |record| &record.id).clone(),
             namespace: namespace.to_owned(),
@@ -109,6 +111,7 @@ impl Shared {
             found,
             has_lapsed: absence.lapsed.contains(&docker_id),
             docker_id,
+            stack,
             record,
             stop_timeout: labels::stop_timeout(listed),
             volume: listed.labels.as_ref()?.get(VOLUME).cloned(),
@@ -137,9 +140,12 @@ impl Shared {
     }
 
     async fn stop_if_service(&self, leftover: &Leftover) {
-        if let Some(stop_timeout) = leftover.stop_timeout.filter(|_| !leftover.has_lapsed)
-            && let Err(error) = keeper::stop_service(&self.api, &leftover.docker_id, stop_timeout).await
-        {
+        let Some(stop_timeout) = leftover.stop_timeout.filter(|_| !leftover.has_lapsed) else { return };
+        let stopped = match &leftover.stack {
+            Some(stack) => stack.stop_members(&self.api).await,
+            None => keeper::stop_service(&self.api, &leftover.docker_id, stop_timeout).await,
+        };
+        if let Err(error) = stopped {
             tracing::warn!(was = leftover.found.id, %error, "a service of an earlier agent run is killed");
         }
     }
@@ -148,6 +154,9 @@ impl Shared {
         let leftover = self.leftovers.lock().iter().find(|leftover| leftover.found.id == found.id).cloned();
         let leftover = leftover.ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         self.stop_if_service(&leftover).await;
+        if let Some(stack) = &leftover.stack {
+            stack.remove(&self.api).await.ok();
+        }
         let removed = self.remove_unknown(&leftover.label, &leftover.docker_id).await;
         // Only now may the monitor take it for unknown. If the removal has failed, its next listing retries.
         self.leftovers.lock().retain(|other| other.label != leftover.label);

@@ -13,11 +13,12 @@ use std::time::Duration;
 use bollard::container::AttachContainerResults;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, EventMessage, ImageInspect, SystemInfo,
+    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, EventMessage, ImageInspect, Network, SystemInfo,
 };
 use bollard::query_parameters::{
     AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
-    InspectImageOptions, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
+    InspectImageOptions, ListContainersOptionsBuilder, ListNetworksOptionsBuilder, RemoveContainerOptionsBuilder,
+    StartContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use futures::Stream;
@@ -34,7 +35,7 @@ use crate::EngineError;
 /// Timeout for queries that the engine answers from memory.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a pause or an unpause.
-const PAUSE: Duration = Duration::from_secs(5);
+pub(super) const PAUSE: Duration = Duration::from_secs(5);
 /// Timeout for a create, a start or a removal.
 pub(super) const CHANGE: Duration = Duration::from_secs(30);
 /// Poll interval while another call is removing the container.
@@ -246,6 +247,11 @@ impl Api {
             }
         };
         self.within(QUERY_TIMEOUT, listing).await
+    }
+
+    pub(super) async fn networks(&self, filter: &HashMap<String, Vec<String>>) -> Result<Vec<Network>, Failure> {
+        let options = ListNetworksOptionsBuilder::new().filters(filter).build();
+        self.within(QUERY_TIMEOUT, self.docker().list_networks(Some(options))).await
     }
 
     /// Both output streams, from now on.

@@ -12,7 +12,7 @@ mod adopted;
 mod cell;
 mod exec;
 mod files;
-mod freezer_state;
+
 mod growth;
 mod lines;
 mod local_data;
@@ -20,6 +20,7 @@ mod outbound;
 mod pausing;
 pub(super) mod record;
 mod service;
+mod stack;
 mod start;
 mod terms;
 pub(super) mod volume;
@@ -37,12 +38,14 @@ use tokio::sync::{Mutex as AsyncMutex, SetOnce};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::stack::Stack;
 use self::terms::Terms;
-use super::DockerEngineConfig;
 use super::api::Failure;
 use super::engine::Shared;
 use super::first_process::FirstProcess;
+use super::freezer::Freezer;
 use super::meter::Meter;
+use super::stacks::Cgroup;
 use super::{labels, spec};
 use crate::allowance::Allowance;
 use crate::cgroup::Version;
@@ -57,7 +60,7 @@ use crate::service::KeeperLease;
 use crate::service::server::Server;
 use crate::start_pages;
 use crate::{ContainerSpec, EngineError, Paged, Reply, call};
-use freezer_state::Freezer;
+
 use pausing::Pausing;
 
 pub(super) use pausing::reconcile_pause;
@@ -84,6 +87,8 @@ pub(super) struct Container {
     has_firewall: bool,
     /// Only a service has one.
     pub(super) server: Option<Server>,
+    /// Then its container on the engine is only the anchor.
+    stack: Option<Arc<Stack>>,
     /// Its command is its first process, so Docker starts it only for that.
     is_one_off: bool,
     lease: Option<Arc<KeeperLease>>,
@@ -105,7 +110,7 @@ pub(super) struct Container {
     /// The container was adopted while paused, so `/adopt` has not been sent yet.
     adoption_pending: AtomicBool,
     pausing: Arc<AsyncMutex<Pausing>>,
-    /// Looked up after a pause.
+    /// Looked up after a pause, or at the start of a stack.
     freezer: OnceLock<Freezer>,
     /// A copy of `pausing.wanted`, for readers that must not wait for the lock.
     wants_pause: AtomicBool,
@@ -121,7 +126,7 @@ pub(super) struct Container {
 }
 
 impl Container {
-    pub(super) fn new(spec: &ContainerSpec, folder: Folder, config: &DockerEngineConfig) -> Self {
+    pub(super) fn new(spec: &ContainerSpec, folder: Folder, engine: &Shared) -> Self {
         Self {
             id: spec.id.clone(),
             label: spec.id.clone(),
@@ -132,9 +137,10 @@ impl Container {
             custom_image: spec.runtime.is_image(),
             has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
+            stack: Stack::of(spec, || Cgroup::new(engine, &spec.id)),
             is_one_off: spec.one_off().is_some(),
             lease: spec.lease().cloned(),
-            terms: Terms::of(spec, config),
+            terms: Terms::of(spec, &engine.config),
             warden_id: OnceLock::new(),
             first_process: OnceLock::new(),
             concurrency: spec.concurrency as usize,
@@ -214,6 +220,15 @@ impl Container {
         self.docker_id().filter(|_| ready).ok_or_else(EngineError::starting)
     }
 
+    /// Docker's ids of the containers that run its programs, each with its name if it is a member.
+    fn programs(&self) -> Result<Vec<(Option<&str>, &str)>, EngineError> {
+        let id = self.ready_id()?;
+        Ok(match &self.stack {
+            Some(stack) => stack.members().map(|(name, member)| (Some(name), &*member.docker_id)).collect(),
+            None => vec![(None, id)],
+        })
+    }
+
     pub(super) fn processes(&self) -> Vec<i32> {
         self.meter.get().map(Meter::processes).unwrap_or_default()
     }
@@ -240,7 +255,7 @@ impl Container {
     }
 
     fn held(&self) -> Option<Held> {
-        self.meter.get()?.held()
+        self.meter.get()?.held(&self.stack.as_ref().map(|stack| stack.shims()).unwrap_or_default())
     }
 
     pub(super) async fn end_start(&self) {
@@ -268,7 +283,9 @@ impl Container {
     /// `None` for a function, and if the agent can't see the cgroup.
     pub(super) fn weight_of_service(&self) -> Option<CpuWeight> {
         let meter = self.meter.get().filter(|_| self.server.is_some())?;
-        Some(CpuWeight { folder: meter.cpu.clone()?, version: meter.memory.version, memory_mb: self.account.limit_mb })
+        let most_mb = if self.stack.is_some() { stack::MOST_WEIGHT_MB } else { u64::MAX };
+        let memory_mb = self.account.limit_mb.min(most_mb);
+        Some(CpuWeight { folder: meter.cpu.clone()?, version: meter.memory.version, memory_mb })
     }
 
     pub(super) fn sample_memory(&self) {
@@ -394,10 +411,16 @@ impl Container {
     async fn delete(&self, engine: &Shared) -> Result<(), EngineError> {
         self.end("it was removed");
         let _permit = engine.removals.acquire().await;
-        match self.docker_id() {
-            Some(id) => engine.api.remove(id).await?,
+        match (&self.stack, self.docker_id()) {
+            (Some(stack), id) => {
+                stack.cgroup.remove(&engine.api).await?;
+                if let Some((holder, id)) = engine.holder.get().zip(id).filter(|_| self.lease.is_some()) {
+                    holder.share_lease(id, None).ok();
+                }
+            }
+            (None, Some(id)) => engine.api.remove(id).await?,
             // The create call may have succeeded without a response.
-            None => {
+            (None, None) => {
                 for (docker_id, id) in engine.own_containers().await? {
                     if *id == *self.id {
                         engine.api.remove(&docker_id).await?;

@@ -16,6 +16,7 @@ use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
+use embermesh_types::ports::Endpoint;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -35,7 +36,7 @@ use super::keeper::{Absence, Keeper};
 use super::labels::{self, Owner};
 use super::open_commands::Holder;
 use super::parent::Parent;
-use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
+use super::{DockerEngineConfig, Pull, meter, monitor, network, spec, stacks};
 use crate::archives::{Archives, CodeFolder};
 use crate::both::Demand;
 use crate::cpu_weight::Starts;
@@ -245,9 +246,10 @@ impl Engine for DockerEngine {
             return Err(EngineError::Away(why));
         }
         let (caller, started) = oneshot::channel();
-        let needs = Needs { links: spec.has_bundle, ..Needs::default() };
+        let bytes = spec.stack().and_then(|stack| stack.files.as_ref()).map_or(0, |files| files.manifest().bytes());
+        let needs = Needs { links: spec.has_bundle, bytes, ..Needs::default() };
         let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
-        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder, &self.shared.config))?;
+        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder, &self.shared))?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         let receipt = started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))?;
         receipt.send(()).map_err(|()| EngineError::shutting_down())
@@ -384,9 +386,9 @@ impl Services for DockerEngine {
         container.server()?.request(&container.ended, request).await
     }
 
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+    async fn connect(&self, id: &str, endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError> {
         let container = self.shared.table.get(id)?;
-        Ok(Box::new(container.server()?.open_connection(&container.ended).await?))
+        Ok(Box::new(container.server()?.open_connection(&container.ended, endpoint).await?))
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
@@ -619,6 +621,9 @@ impl Shared {
 
     /// Removes all containers of this agent, including those of earlier incarnations.
     async fn remove_own_containers(&self) -> Result<usize, Failure> {
+        if let Err(error) = stacks::remove_selected(&self.api, &self.owner.filter()).await {
+            tracing::warn!(%error, "the stacks of earlier agents could not be removed yet");
+        }
         remove_all(&self.api, self.own_containers().await?.into_iter().map(|(docker_id, _)| docker_id)).await
     }
 
@@ -645,7 +650,7 @@ impl Shared {
         let unknown = || EngineError::Unknown(id.to_owned());
         let leftover = leftovers.iter().find(|leftover| leftover.found.id == id).cloned().ok_or_else(unknown)?;
         let folder = self.folder(&leftover.label)?;
-        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder, &self.config))?;
+        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder, self))?;
         leftovers.retain(|other| other.label != leftover.label);
         Ok((container, leftover))
     }
@@ -684,6 +689,7 @@ pub(super) fn runs_no_commands() -> EngineError {
 pub async fn remove_cluster(socket: &Path, cluster: &str, network: &str) -> Result<usize, EngineError> {
     let api = Api::connect(socket).await?;
     let count = remove_labelled(&api, labels::CLUSTER, cluster).await?;
+    stacks::remove_selected(&api, &labels::filter(labels::CLUSTER, cluster)).await?;
     network::remove_if_unused(&api, network).await;
     Ok(count)
 }

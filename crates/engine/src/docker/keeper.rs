@@ -31,6 +31,7 @@ use super::labels::{self, Owner};
 use super::leases::Leases;
 use super::meter::Meter;
 use super::open_commands::{Holder, OpenCommands};
+use super::stacks::Cgroup;
 use crate::process::tether::Tether;
 
 /// The subcommand that runs the keeper.
@@ -170,12 +171,27 @@ impl Absence {
     /// Returns how many services there are.
     async fn pause_services(&mut self, api: &Api, owner: &Owner) -> Result<usize, Failure> {
         let services = services(api, owner).await?;
-        let running = services.iter().filter(|service| service.state == Some(State::RUNNING));
-        let running = Vec::from_iter(running.filter_map(|service| service.id.as_deref()));
-        self.was_running.extend(running.iter().map(|id| (*id).to_owned()));
-        join_all(running.iter().map(|id| api.pause(id))).await.into_iter().collect::<Result<(), _>>()?;
+        let running = services.iter().filter(|service| is_paused(service) == Some(false));
+        let running =
+            Vec::from_iter(running.filter_map(|it| Some((it.id.as_deref()?, Cgroup::among(it.labels.as_ref())))));
+        self.was_running.extend(running.iter().map(|(id, _)| (*id).to_owned()));
+        let pause = async |(id, stack): &(&str, Option<Cgroup>)| match stack {
+            Some(stack) => stack.freeze().await,
+            None => api.pause(id).await,
+        };
+        join_all(running.iter().map(pause)).await.into_iter().collect::<Result<(), _>>()?;
         Ok(services.len())
     }
+}
+
+/// `None` if the container has ended, or has not begun.
+pub(super) fn is_paused(listed: &ContainerSummary) -> Option<bool> {
+    let by_docker = match listed.state? {
+        State::RUNNING => false,
+        State::PAUSED => true,
+        _ => return None,
+    };
+    Cgroup::among(listed.labels.as_ref()).map_or(Some(by_docker), |stack| Some(stack.freezer()?.is_frozen()))
 }
 
 async fn services(api: &Api, owner: &Owner) -> Result<Vec<ContainerSummary>, Failure> {
@@ -188,6 +204,12 @@ async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Fail
     let api = Api::connect(&plan.socket).await?;
     let end = async |service: ContainerSummary| {
         let (id, label) = service.id.as_ref().zip(plan.owner.own_id(&service))?;
+        if let Some(stack) = Cgroup::among(service.labels.as_ref()) {
+            if !lapsed.contains(id) {
+                stack.stop_members(&api).await.ok();
+            }
+            return stack.remove(&api).await.ok();
+        }
         if !lapsed.contains(id) {
             stop_service(&api, id, labels::stop_timeout(&service)?).await.ok();
         }
@@ -198,7 +220,7 @@ async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Fail
     Ok(())
 }
 
-/// Stops a service that no agent has in its table, in good order.
+/// Stops a stack's member, or a service that no agent has in its table, in good order.
 pub(super) async fn stop_service(api: &Api, id: &str, stop_timeout: Duration) -> Result<(), Failure> {
     let inspected = api.inspect(id).await?;
     let first = FirstProcess::of(&inspected);
@@ -213,7 +235,9 @@ pub(super) async fn stop_service(api: &Api, id: &str, stop_timeout: Duration) ->
         let sigterm = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
         api.within(QUERY_TIMEOUT, api.docker().kill_container(id, Some(sigterm))).await.ok();
     }
-    let has_had_time = match first.filter(|first| first.is_deaf() && !first.is_alone()) {
+    let has_had_time = match first.filter(FirstProcess::is_deaf) {
+        // The kernel would drop the signal, and the grace would pass in vain.
+        Some(first) if first.is_alone() => true,
         Some(first) => timeout(stop_timeout, first.stop_programs_behind(api)).await.unwrap_or(true),
         None => false,
     };

@@ -23,10 +23,16 @@ pub(super) const UPLOAD: &str = "embermesh.upload";
 pub(super) const UPLOAD_OWNER: &str = "embermesh.upload.instance";
 /// Marks a function's container that has a network, with the exceptions of its firewall.
 pub(super) const OUTBOUND: &str = "embermesh.outbound";
-/// Marks a service's container, with its stop timeout in milliseconds.
-const STOP_TIMEOUT: &str = "embermesh.stop-timeout";
+/// Marks a service's container or a member, with its stop timeout in milliseconds.
+pub(super) const STOP_TIMEOUT: &str = "embermesh.stop-timeout";
 /// On each container that has a volume, with its id.
 pub(super) const VOLUME: &str = "embermesh.volume";
+/// On a stack's anchor, members and network, with the path of its cgroup.
+pub(super) const STACK: &str = "embermesh.stack";
+/// Beside that, the anchor's [`CONTAINER`].
+pub(super) const STACK_OF: &str = "embermesh.stack.container";
+/// A member's step in the order of its stack.
+pub(super) const STEP: &str = "embermesh.stack.step";
 /// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
 /// Marks isolation check containers, with their agent's instance.
@@ -66,12 +72,20 @@ impl Owner {
             (ACTION, &action),
             (REVISION, &spec.revision),
             (CONTAINER, &spec.id),
+            // A container inherits the labels of its image.
+            (STACK, ""),
         ];
         let known = all.into_iter().filter(|(key, _)| !(spec.is_cell() && [ACTION, REVISION].contains(key)));
         let outbound = outbound(spec).map(|reach| (OUTBOUND.to_owned(), reach));
         let service =
             spec.service.as_ref().map(|it| (STOP_TIMEOUT.to_owned(), it.stop_timeout.as_millis().to_string()));
         known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(outbound).chain(service).collect()
+    }
+
+    /// For each part of the stack that is the container `id`.
+    pub(super) fn labels_of_stack(&self, id: &str, cgroup: &str) -> HashMap<String, String> {
+        let all = [(CLUSTER, &*self.cluster), (INSTANCE, &self.instance), (STACK, cgroup), (STACK_OF, id)];
+        all.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
     }
 
     /// Selects this agent's containers in the engine's listings and events.

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::api::Api;
+use super::stacks::Cgroup;
 use crate::service::keeper_lease::Expiry;
 
 /// A pause is repeated, since an agent that was stopped may go on with a resume.
@@ -26,12 +27,14 @@ impl Leases {
         Self { socket, by_id: HashMap::new() }
     }
 
-    /// Without a timer, the container has gone.
-    pub(super) fn set(&mut self, id: String, timer: Option<OwnedFd>) {
+    /// `names` is Docker's id, and for a stack a space and its cgroup. Without a timer, the container has gone.
+    pub(super) fn set(&mut self, names: &str, timer: Option<OwnedFd>) {
+        let (id, stack) = names.split_once(' ').map_or((names, None), |(id, path)| (id, Some(Cgroup(path.to_owned()))));
+        let id = id.to_owned();
         self.by_id.remove(&id);
         if let Some(Ok(lease)) = timer.map(Expiry::new) {
             let lease = Arc::new(lease);
-            let task = tokio::spawn(enforce(self.socket.clone(), id.clone(), lease.clone()));
+            let task = tokio::spawn(enforce(self.socket.clone(), id.clone(), stack, lease.clone()));
             self.by_id.insert(id, (lease, AbortOnDropHandle::new(task)));
         }
     }
@@ -42,10 +45,12 @@ impl Leases {
     }
 }
 
-async fn enforce(socket: PathBuf, id: String, lease: Arc<Expiry>) {
+async fn enforce(socket: PathBuf, id: String, stack: Option<Cgroup>, lease: Arc<Expiry>) {
     loop {
         lease.over().await;
-        if let Ok(api) = Api::connect(&socket).await
+        if let Some(stack) = &stack {
+            stack.freeze().await.ok();
+        } else if let Ok(api) = Api::connect(&socket).await
             && lease.is_over()
         {
             api.pause(&id).await.ok();

@@ -17,7 +17,7 @@ use super::container::Container;
 use super::engine::Shared;
 use super::parent::parent_of;
 use crate::allowance::Brake;
-use crate::cgroup::{MemoryController, Placement, value_of};
+use crate::cgroup::{MemoryController, Placement, processes_below, processes_in, value_of};
 use crate::memory::{Held, sample_repeatedly};
 use crate::processors::time_of_container;
 use crate::resident::Resident;
@@ -32,6 +32,8 @@ pub(super) struct Meter {
     unified: Option<PathBuf>,
     /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
     helpers: Vec<i32>,
+    /// Its processes are in the cgroups below it.
+    is_stack: bool,
 }
 
 impl Meter {
@@ -50,7 +52,20 @@ impl Meter {
             unified: placement.unified.clone().filter(is_own),
             cpu: placement.cpu().filter(is_own),
             helpers: Vec::from_iter(shim),
+            is_stack: false,
         })
+    }
+
+    /// Turns the meter of an anchor into that of its stack. `None` unless the anchor lies in that cgroup.
+    pub(super) fn of_stack(self, stack: Placement) -> Option<Self> {
+        let memory = stack.memory().filter(|it| self.memory.folder.starts_with(&it.folder))?;
+        let unified =
+            stack.unified.clone().filter(|it| self.unified.as_ref().is_some_and(|own| own.starts_with(it)))?;
+        Some(Self { memory, unified: Some(unified), cpu: stack.cpu(), is_stack: true, ..self })
+    }
+
+    pub(super) fn shim(&self) -> Option<i32> {
+        self.helpers.first().copied()
     }
 
     /// Counts the container that holds the network too. It has one process.
@@ -62,8 +77,7 @@ impl Meter {
     }
 
     pub(super) fn processes(&self) -> Vec<i32> {
-        let listed = fs::read_to_string(self.memory.folder.join("cgroup.procs")).unwrap_or_default();
-        listed.lines().filter_map(|pid| pid.parse().ok()).collect()
+        if self.is_stack { processes_below(&self.memory.folder) } else { processes_in(&self.memory.folder) }
     }
 
     pub(super) fn processor_time(&self) -> Duration {
@@ -82,8 +96,10 @@ impl Meter {
         Brake::new(&self.memory, self.unified.as_deref(), self.parent.is_some())
     }
 
-    pub(super) fn held(&self) -> Option<Held> {
-        Some(Held::of(self.memory.usage().ok()?, Resident::of(&self.helpers).private, self.parent.is_some()))
+    /// `shims` are those of a stack's members.
+    pub(super) fn held(&self, shims: &[i32]) -> Option<Held> {
+        let helpers = Resident::of(&[&self.helpers, shims].concat());
+        Some(Held::of(self.memory.usage().ok()?, helpers.private, self.parent.is_some()))
     }
 }
 

@@ -10,6 +10,7 @@
 //! - `engine`: the [`Engine`](super::Engine); owns the table of containers.
 //! - `container`: one container: its start, its calls, pause and resume, its end.
 //! - `spec`: the create request: limits, rights, mounts, command.
+//! - `stacks`: what a stack has on the engine, and how that is stopped and removed; `container::stack` runs one.
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
 //! - `keeper`: the process that pauses the services while there is no agent, and ends its `open_commands`.
 //! - `first_process`: brings a stop signal to the programs behind an image's shell.
@@ -35,6 +36,7 @@ mod engine_health;
 mod executable;
 mod first_process;
 mod flavour;
+mod freezer;
 mod images;
 mod isolation;
 mod keeper;
@@ -46,6 +48,7 @@ mod network;
 mod open_commands;
 mod parent;
 mod spec;
+mod stacks;
 mod tags;
 mod uploads;
 
@@ -62,6 +65,7 @@ pub use executable::{executable_archive, executable_digest};
 pub use first_process::{STOP_BEHIND, stop_behind};
 pub use isolation::{NEIGHBOUR, neighbour};
 pub use keeper::{KEEPER, keep};
+pub use stacks::{ANCHOR, anchor};
 
 /// How an engine is set up.
 #[derive(Debug, Clone)]

@@ -16,6 +16,7 @@ use super::api::Failure;
 use super::container::{Container, reconcile_pause};
 use super::engine::Shared;
 use super::labels::CONTAINER;
+use super::stacks;
 
 const PING_EVERY: Duration = Duration::from_secs(1);
 const PING: Duration = Duration::from_secs(2);
@@ -124,7 +125,7 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
 }
 
 fn on_pause_state(engine: &Arc<Shared>, container: Arc<Container>, is_paused: bool) {
-    if !container.is_as_wanted(is_paused) {
+    if !container.is_as_wanted(container.is_paused(is_paused)) {
         let engine = engine.clone();
         tokio::spawn(async move { reconcile_pause(&engine, &container).await });
     }
@@ -168,6 +169,17 @@ async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
             // A failed removal is retried after the next listing.
             if let Err(error) = engine.remove_unknown(&id, &docker_id).await {
                 tracing::warn!(container = %id, %error, "the leftover container could not be removed yet");
+            }
+        });
+    }
+    // An engine that can't list its networks still runs functions.
+    let stacks = stacks::find(&engine.api, &listed, &engine.owner.filter()).await.unwrap_or_default();
+    for (stack, id) in stacks.into_iter().filter(|(_, id)| !engine.knows(id)) {
+        let engine = engine.clone();
+        tokio::spawn(async move {
+            let _permit = engine.removals.acquire().await;
+            if let Err(error) = stack.remove(&engine.api).await {
+                tracing::warn!(container = %id, %error, "the leftover members of a stack could not be removed yet");
             }
         });
     }

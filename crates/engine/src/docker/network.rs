@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use bollard::models::{Network, NetworkCreateRequest};
-use bollard::query_parameters::{ListNetworksOptions, ListNetworksOptionsBuilder};
+
 use embermesh_host::data_dir::lock_on_host;
 use ipnet::{IpNet, Ipv6Net};
 
@@ -53,7 +53,7 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
 
 /// The subnets of the bridge `name` and of the bridges that other agents on this host created.
 pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<IpNet>, Failure> {
-    let networks = api.within(QUERY_TIMEOUT, api.docker().list_networks(None::<ListNetworksOptions>)).await?;
+    let networks = api.networks(&HashMap::new()).await?;
     let named =
         |network: &Network| network.name.as_deref() == Some(name) && network.driver.as_deref() == Some("bridge");
     let ours = networks.into_iter().filter(|network| named(network) || is_made_by_an_agent(network));
@@ -63,9 +63,8 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<IpNet>, Failure
         if network.enable_ipv6 == Some(true) {
             subnets.push(LINK_LOCAL);
         }
-        let ranges = network.ipam.and_then(|ipam| ipam.config).unwrap_or_default();
         let before = subnets.len();
-        subnets.extend(ranges.into_iter().filter_map(|range| range.subnet?.parse::<IpNet>().ok()));
+        subnets.extend(subnets_of(network));
         if own && subnets.len() == before {
             return Err(Failure::Refused(format!(
                 "the network `{name}` reports no subnet, so the agent cannot recognise calls from its containers"
@@ -73,6 +72,10 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<IpNet>, Failure
         }
     }
     Ok(subnets)
+}
+
+pub(super) fn subnets_of(network: Network) -> impl Iterator<Item = IpNet> {
+    network.ipam.and_then(|ipam| ipam.config).into_iter().flatten().filter_map(|range| range.subnet?.parse().ok())
 }
 
 /// Also matches IPv4-mapped IPv6 addresses, which dual-stack sockets report.
@@ -119,9 +122,7 @@ fn is_made_by_an_agent(network: &Network) -> bool {
 
 pub(super) async fn look_up(api: &Api, name: &str) -> Result<Option<Network>, Failure> {
     // The filter matches substrings.
-    let filter = HashMap::from([("name", vec![name])]);
-    let options = ListNetworksOptionsBuilder::new().filters(&filter).build();
-    let mut found = api.within(QUERY_TIMEOUT, api.docker().list_networks(Some(options))).await?;
+    let mut found = api.networks(&HashMap::from([("name".to_owned(), vec![name.to_owned()])])).await?;
     found.retain(|network| network.name.as_deref() == Some(name));
     found.sort_by(|a, b| a.id.cmp(&b.id));
     Ok(found.into_iter().next())

@@ -111,11 +111,11 @@ impl Holder {
         }
     }
 
-    /// Gives the keeper the lease of a container, or without one tells it that the container has gone.
-    pub(super) fn share_lease(&self, docker_id: &str, lease: Option<&KeeperLease>) -> io::Result<()> {
+    /// Gives the keeper the lease of a container, or without one tells it that the container has gone; see [`Leases::set`].
+    pub(super) fn share_lease(&self, names: &str, lease: Option<&KeeperLease>) -> io::Result<()> {
         let Some(tether) = self.0.upgrade() else { return Ok(()) };
         let timer = lease.map(KeeperLease::share).transpose()?;
-        tether.send(LEASE, docker_id.as_bytes(), &Vec::from_iter(timer.iter().map(OwnedFd::as_raw_fd)))
+        tether.send(LEASE, names.as_bytes(), &Vec::from_iter(timer.iter().map(OwnedFd::as_raw_fd)))
     }
 
     /// The program has ended.
@@ -132,7 +132,7 @@ impl OpenCommands {
         let mut open = Self::default();
         while let Some(Message { kind, body, mut files }) = agent.receive().await {
             if kind == LEASE {
-                leases.set(String::from_utf8_lossy(&body).into_owned(), files.pop());
+                leases.set(&String::from_utf8_lossy(&body), files.pop());
             } else if kind == RELEASE {
                 open.0.remove(&*String::from_utf8_lossy(&body));
             } else if let Ok(Held { mark, process }) = serde_json::from_slice(&body) {

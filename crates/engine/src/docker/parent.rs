@@ -2,8 +2,8 @@
 //!
 //! Docker or systemd makes it for the first container. Neither has a call for its limit, so the agent writes that.
 
-use std::fs;
 use std::path::Path;
+use std::{fs, io};
 
 use bollard::models::HostConfig;
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ const SLICE_UNIT: &str = "[Unit]\nDescription=Containers of Embermesh\nDefaultDe
 #[derive(Debug)]
 pub(super) struct Parent {
     limit: SharedLimit,
-    name: String,
+    pub(super) name: String,
     flavour: Flavour,
     /// Known from the first container on, unless the agent can't see that.
     found: Mutex<Option<Result<MemoryController, String>>>,
@@ -38,7 +38,7 @@ impl Parent {
         let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
         if flavour.has_slices
             && !flavour.rootless
-            && let Err(error) = fs::write(Path::new(RUNTIME_UNITS).join(&name), SLICE_UNIT)
+            && let Err(error) = describe_slice(&name, "")
         {
             tracing::warn!(%error, "a shutdown of the host may signal the containers before their requests have ended");
         }
@@ -88,19 +88,30 @@ impl Parent {
         check_swappiness(self.flavour.cgroup_version).and(host).map_err(|error| error.to_string())
     }
 
-    /// Once all containers have gone. With cgroup v1, Docker has made it in each hierarchy.
+    /// Once all containers have gone.
     pub(super) fn remove(&self) {
-        fs::remove_file(Path::new(RUNTIME_UNITS).join(&self.name)).ok();
-        let hierarchies = fs::read_dir(HIERARCHIES).into_iter().flatten().flatten().map(|entry| entry.path());
-        for hierarchy in hierarchies.chain([HIERARCHIES.into()]) {
-            fs::remove_dir(hierarchy.join(&self.name)).ok();
-        }
+        remove_cgroup(self.name.as_ref());
     }
+}
+
+/// Removes an empty cgroup that Docker or systemd has made, and the unit of its slice. With v1, it is in each hierarchy.
+pub(super) fn remove_cgroup(path: &Path) {
+    fs::remove_file(Path::new(RUNTIME_UNITS).join(path.file_name().unwrap_or_default())).ok();
+    let hierarchies = fs::read_dir(HIERARCHIES).into_iter().flatten().flatten().map(|entry| entry.path());
+    for hierarchy in hierarchies.chain([HIERARCHIES.into()]) {
+        fs::remove_dir(hierarchy.join(path.trim_prefix("/"))).ok();
+    }
+}
+
+/// Tells systemd of a slice that it is about to make. `more` follows the section `[Unit]`.
+pub(super) fn describe_slice(name: &str, more: &str) -> io::Result<()> {
+    fs::write(Path::new(RUNTIME_UNITS).join(name), [SLICE_UNIT, more].concat())
 }
 
 /// `None` unless the container lies in such a cgroup.
 pub(super) fn parent_of(container: &MemoryController) -> Option<MemoryController> {
     let is_parent = |folder: &&Path| folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
-    let folder = container.folder.ancestors().find(is_parent)?;
+    // The name of a stack's slice begins with that of its parent.
+    let folder = container.folder.ancestors().filter(is_parent).last()?;
     Some(MemoryController { folder: folder.to_owned(), version: container.version })
 }

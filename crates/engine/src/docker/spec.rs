@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType, ResourcesUlimits};
+use bollard::models::{
+    ContainerCreateBody, HealthConfig, HostConfig, HostConfigLogConfig, Mount, MountType, ResourcesUlimits,
+};
 
 use super::DockerEngineConfig;
 use super::flavour::Flavour;
@@ -74,6 +76,7 @@ pub(super) fn body(
         // A custom image keeps its own user, command, environment and files. It can't gain privileges.
         return ContainerCreateBody {
             env: Some(contract_env(config, spec)),
+            healthcheck: Some(no_health_checks()),
             host_config: Some(HostConfig { network_mode: network, ..limits }),
             ..common
         };
@@ -106,6 +109,11 @@ pub(super) fn body(
         }),
         ..common
     }
+}
+
+/// Docker's own checks would keep a container from ever being idle.
+pub(super) fn no_health_checks() -> HealthConfig {
+    HealthConfig { test: Some(vec!["NONE".to_owned()]), ..HealthConfig::default() }
 }
 
 /// The create request for the warden of a service's network. The engine removes it when it exits.
@@ -175,26 +183,32 @@ pub(super) fn signaller_body(
     }
 }
 
-/// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
-/// one owned by root. SELinux needs a bind, because only a bind can be labelled.
+/// Mounts a file or folder of the host. A mount fails if Docker can't see it, whereas a bind would silently create a folder owned
+/// by root. SELinux needs a bind, because only a bind can be labelled.
+pub(super) fn bind(flavour: Flavour, host: &mut HostConfig, source: &Path, path: &str, access: Access) {
+    let source = source.display().to_string();
+    if flavour.selinux {
+        let mode = if access == Access::ReadOnly { "ro" } else { "rw" };
+        return host.binds.get_or_insert_default().push(format!("{source}:{path}:{mode},Z"));
+    }
+    host.mounts.get_or_insert_default().push(Mount {
+        typ: Some(MountType::BIND),
+        source: Some(source),
+        target: Some(path.to_owned()),
+        read_only: Some(access == Access::ReadOnly),
+        ..Mount::default()
+    });
+}
+
+/// The `binds` and `mounts` that give a container its folder.
 pub(super) fn socket_folder_mount(
     folder: &Path,
     flavour: Flavour,
     access: Access,
 ) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
-    let folder = folder.display().to_string();
-    if flavour.selinux {
-        let mode = if access == Access::ReadOnly { "ro" } else { "rw" };
-        return (Some(vec![format!("{folder}:{SOCKET_FOLDER}:{mode},Z")]), None);
-    }
-    let mount = Mount {
-        typ: Some(MountType::BIND),
-        source: Some(folder),
-        target: Some(SOCKET_FOLDER.to_owned()),
-        read_only: Some(access == Access::ReadOnly),
-        ..Mount::default()
-    };
-    (None, Some(vec![mount]))
+    let mut host = HostConfig::default();
+    bind(flavour, &mut host, folder, SOCKET_FOLDER, access);
+    (host.binds, host.mounts)
 }
 
 /// Maps a socket path reported by the container to a host path. The socket must be directly in the shared folder,
@@ -203,7 +217,7 @@ pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> 
     folder.own_socket(&folder.path().join(inside.strip_prefix(SOCKET_FOLDER).ok()?))
 }
 
-fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {
+pub(super) fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {
     let memory = i64::try_from(spec.memory_mb << 20).unwrap_or(i64::MAX);
     let files = i64::try_from(spec.max_files(MAX_FILES)).unwrap_or(i64::MAX);
     let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::internal::Outlets;
 use super::siblings;
 use super::warden::{HOSTS, IPV4_SOCKET, IPV6_SOCKET, LISTENERS, OUTLET};
 
@@ -65,15 +66,6 @@ impl Door {
         Ok(TcpSocket::from_std_stream(socket.into()))
     }
 
-    /// The listener of the warden's [`Outlet`](super::internal::Outlet).
-    pub(super) fn outlet(&self) -> io::Result<std::net::TcpListener> {
-        self.ask(OUTLET, Self::read_file)?.map(Into::into).ok_or_else(no_outlet)
-    }
-
-    pub(super) fn hosts_file(&self) -> io::Result<File> {
-        self.ask(HOSTS, Self::read_file)?.map(Into::into).ok_or_else(no_outlet)
-    }
-
     pub(crate) fn listeners(&self) -> io::Result<Vec<SocketAddr>> {
         self.ask(LISTENERS, Self::read_line)
     }
@@ -115,6 +107,16 @@ impl Door {
             // SAFETY: the kernel has just made this descriptor, and nothing else knows it.
             return Ok(files.first().map(|file| unsafe { OwnedFd::from_raw_fd(*file) }));
         }
+    }
+}
+
+impl Outlets for Door {
+    fn hosts_files(&self) -> io::Result<Vec<File>> {
+        Ok(vec![self.ask(HOSTS, Self::read_file)?.ok_or_else(no_outlet)?.into()])
+    }
+
+    fn outlet(&self) -> io::Result<std::net::TcpListener> {
+        self.ask(OUTLET, Self::read_file)?.map(Into::into).ok_or_else(no_outlet)
     }
 }
 

@@ -1,7 +1,10 @@
 //! Enforces a [`Rule`] inside a network that Docker has connected to its bridge.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::{fs, io};
 
+use ipnet::IpNet;
+use libc::c_int;
 use serde::{Deserialize, Serialize};
 
 use super::host::{self, Host};
@@ -36,16 +39,30 @@ impl Firewall {
         rules.push([nft::tcp_flags(SYN | ACK, SYN | ACK), nft::discard()].concat());
         // IPv6 finds its router by ICMP.
         rules.push([nft::protocol(libc::IPPROTO_ICMPV6), nft::accept()].concat());
+        self.install_after(rules, libc::NF_INET_LOCAL_OUT)
+    }
+
+    /// Filters what this thread's network passes on for the members in `subnet`, and gives that its own address.
+    pub(super) fn install_at_gateway(&self, subnet: IpNet, offline: &[Ipv4Addr]) -> io::Result<()> {
+        let inward = [nft::destination(subnet), nft::accept()].concat();
+        let refusals = offline.iter().map(|member| [nft::source(IpAddr::V4(*member).into()), nft::reject()].concat());
+        self.install_after([inward.clone()].into_iter().chain(refusals).collect(), libc::NF_INET_FORWARD)?;
+        install(libc::NF_INET_POST_ROUTING, vec![inward, [nft::source(subnet), nft::masquerade()].concat()])
+    }
+
+    fn install_after(&self, mut rules: Vec<Encoded>, hook: c_int) -> io::Result<()> {
         // A container's resolvers may differ from its host's.
         let resolvers = host::resolvers().into_iter().map(|ip| Clause::port(ip.into(), DNS_PORT));
         let gateway = closed_gateway().filter(|_| !self.opens_gateway);
         rules.extend(resolvers.chain(self.clauses.iter().copied()).chain(gateway).flat_map(rules_of));
-        let installed = Netlink::open(libc::NETLINK_NETFILTER)
-            .and_then(|netlink| nft::install(&netlink, libc::NF_INET_LOCAL_OUT, rules));
-        installed.map_err(|error| {
-            io::Error::other(format!("its firewall needs the kernel's nf_tables, which answers: {error}"))
-        })
+        install(hook, rules)
     }
+}
+
+fn install(hook: c_int, rules: Vec<Encoded>) -> io::Result<()> {
+    let installed = Netlink::open(libc::NETLINK_NETFILTER).and_then(|netlink| nft::install(&netlink, hook, rules));
+    installed
+        .map_err(|error| io::Error::other(format!("its firewall needs the kernel's nf_tables, which answers: {error}")))
 }
 
 fn rules_of(Clause { net, port, is_open }: Clause) -> Vec<Encoded> {

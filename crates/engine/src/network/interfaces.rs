@@ -1,8 +1,10 @@
 //! Sets up the interfaces of this thread's network. The headers are those of `rtnetlink(7)`.
 
 use std::ffi::CStr;
+use std::fs::File;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsRawFd as _;
 
 use ipnet::IpNet;
 
@@ -37,8 +39,25 @@ pub(super) fn add_ethernet(ip: IpAddr) -> io::Result<()> {
     add_address(ETHERNET, ip)
 }
 
-pub(super) fn add_address(interface: [u8; 4], ip: IpAddr) -> io::Result<()> {
-    let header = [family(ip), IpNet::from(ip).prefix_len(), libc::IFA_F_NODAD as u8, libc::RT_SCOPE_UNIVERSE];
+/// Connects the bridge with that index to a new interface of another network.
+pub(super) fn add_pair(bridge: u32, name: &CStr, network: &File) -> io::Result<()> {
+    const VETH_INFO_PEER: u16 = 1;
+    let peer = [
+        vec![0; 16],
+        attribute(libc::IFLA_IFNAME, name.to_bytes_with_nul()),
+        attribute(libc::IFLA_NET_NS_FD, &network.as_raw_fd().to_ne_bytes()),
+    ];
+    let data = nested(libc::IFLA_INFO_DATA, &[attribute(VETH_INFO_PEER, &peer.concat())]);
+    let info = nested(libc::IFLA_LINKINFO, &[attribute(libc::IFLA_INFO_KIND, b"veth"), data]);
+    let up = libc::IFF_UP.to_ne_bytes();
+    let master = attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
+    change(libc::RTM_NEWLINK, [[0; 4], [0; 4], up, up].as_flattened(), &[master, info])
+}
+
+pub(super) fn add_address(interface: [u8; 4], address: impl Into<IpNet>) -> io::Result<()> {
+    let address = address.into();
+    let ip = address.addr();
+    let header = [family(ip), address.prefix_len(), libc::IFA_F_NODAD as u8, libc::RT_SCOPE_UNIVERSE];
     change(libc::RTM_NEWADDR, [header, interface].as_flattened(), &[attribute(libc::IFA_LOCAL, &octets(ip))])
 }
 

@@ -26,7 +26,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use super::door::Door;
 use super::netlink::{Encoded, Netlink};
 use super::{buffers, interfaces, nftables as nft, relay, siblings};
 use crate::ContainerSpec;
@@ -45,6 +44,12 @@ const MOST_HOSTS_BYTES: u64 = 16 << 20;
 /// The TCP services of a namespace.
 pub type Names = Vec<(Ipv4Addr, String)>;
 
+/// Gives the agent a container's hosts files, and its transparent listener. Both calls block.
+pub(crate) trait Outlets: Send + Sync {
+    fn hosts_files(&self) -> io::Result<Vec<File>>;
+    fn outlet(&self) -> io::Result<std::net::TcpListener>;
+}
+
 /// What a warden keeps for its agents.
 pub(crate) struct Outlet {
     pub(super) listener: Socket,
@@ -61,22 +66,32 @@ pub struct Connection {
 impl Outlet {
     /// In a network whose rules have the [`diversion`].
     pub(crate) fn new(hosts: File) -> io::Result<Self> {
-        let listener = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
-        listener.set_ip_transparent_v4(true)?;
-        // An accepted socket counts as bound to the server's port, on which the program may want to listen too.
-        listener.set_reuse_address(true)?;
-        buffers::limit_received(&listener)?;
-        listener.bind(&LISTENER.into())?;
-        listener.listen(BACKLOG)?;
-        Ok(Self { listener, hosts })
+        Ok(Self { listener: listen()?, hosts })
     }
 
     /// In a network of Docker's. The containers that join it share this one's hosts file.
     pub(super) fn beside_firewall() -> io::Result<Self> {
-        interfaces::add_route(NETWORK.into(), libc::RTN_LOCAL)?;
-        nft::install(&Netlink::open(libc::NETLINK_NETFILTER)?, libc::NF_INET_PRE_ROUTING, vec![diversion()])?;
+        divert()?;
         Self::new(File::options().read(true).write(true).open(HOSTS_FILE)?)
     }
+}
+
+/// The transparent listener of this thread's network.
+pub(super) fn listen() -> io::Result<Socket> {
+    let listener = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
+    listener.set_ip_transparent_v4(true)?;
+    // An accepted socket counts as bound to the server's port, on which the program may want to listen too.
+    listener.set_reuse_address(true)?;
+    buffers::limit_received(&listener)?;
+    listener.bind(&LISTENER.into())?;
+    listener.listen(BACKLOG)?;
+    Ok(listener)
+}
+
+/// Gives this thread's network, which is one of Docker's, the [`diversion`].
+pub(super) fn divert() -> io::Result<()> {
+    interfaces::add_route(NETWORK.into(), libc::RTN_LOCAL)?;
+    nft::install(&Netlink::open(libc::NETLINK_NETFILTER)?, libc::NF_INET_PRE_ROUTING, vec![diversion()])
 }
 
 pub(super) fn diversion() -> Encoded {
@@ -93,7 +108,7 @@ pub(crate) fn copy_hosts(to: &Path) -> io::Result<File> {
 }
 
 /// Returns when the container knows the names of now. Then it keeps them up to date, and serves their connections, until `end`.
-pub(crate) async fn follow(spec: &ContainerSpec, door: Arc<Door>, end: CancellationToken) {
+pub(crate) async fn follow(spec: &ContainerSpec, outlets: Arc<dyn Outlets>, end: CancellationToken) {
     let Some(siblings) = spec.siblings.clone() else { return };
     let (id, namespace, logs) = (spec.id.clone(), spec.namespace.clone(), spec.logs.clone());
     let tell = move |error: io::Error| {
@@ -101,7 +116,7 @@ pub(crate) async fn follow(spec: &ContainerSpec, door: Arc<Door>, end: Cancellat
     };
     let mut changes = siblings.changes_of_names();
     let mut names = siblings.names(&namespace);
-    let mut listener = if names.is_empty() { None } else { publish(&door, &names).await.map_err(&tell).ok() };
+    let mut listener = if names.is_empty() { None } else { publish(&outlets, &names).await.map_err(&tell).ok() };
     tokio::spawn(end.run_until_cancelled_owned(async move {
         let mut serving = pin!(Fuse::terminated());
         loop {
@@ -114,15 +129,18 @@ pub(crate) async fn follow(spec: &ContainerSpec, door: Arc<Door>, end: Cancellat
             }
             let before = std::mem::replace(&mut names, siblings.names(&namespace));
             if names != before {
-                listener = publish(&door, &names).await.map_err(&tell).ok();
+                listener = publish(&outlets, &names).await.map_err(&tell).ok();
             }
         }
     }));
 }
 
-async fn publish(door: &Arc<Door>, names: &Names) -> io::Result<TcpListener> {
-    let (door, names) = (door.clone(), names.clone());
-    let listener = spawn_blocking(move || write_hosts(&door.hosts_file()?, &names).and_then(|()| door.outlet()));
+async fn publish(outlets: &Arc<dyn Outlets>, names: &Names) -> io::Result<TcpListener> {
+    let (outlets, names) = (outlets.clone(), names.clone());
+    let listener = spawn_blocking(move || {
+        outlets.hosts_files()?.iter().try_for_each(|file| write_hosts(file, &names))?;
+        outlets.outlet()
+    });
     TcpListener::from_std(listener.await??)
 }
 

@@ -1,22 +1,25 @@
-//! The listening TCP sockets of this process's network, read from /proc. All calls block.
+//! The listening TCP sockets of a process's network, read from /proc. All calls block.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+pub(super) const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const LISTENING: &str = "0A";
 
-/// Each with its inode.
-pub(super) fn all() -> Vec<(SocketAddr, u64)> {
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].into_iter().filter_map(|path| File::open(path).ok());
+/// Each with its inode. `process` is a pid, or `self`.
+pub(super) fn in_network_of(process: impl Display) -> Vec<(SocketAddr, u64)> {
+    let tables =
+        ["tcp", "tcp6"].into_iter().filter_map(|table| File::open(format!("/proc/{process}/net/{table}")).ok());
     // The kernel lists the listeners first.
     tables.flat_map(|table| BufReader::new(table).lines().skip(1).map_while(|line| parse(&line.ok()?))).collect()
 }
 
 /// Those that the processes hold. Fails if any other could get the connections to their `port`.
 pub(crate) fn of(processes: impl Fn() -> Vec<i32>, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let all = all();
+    let all = in_network_of("self");
     let files = processes().into_iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten();
     let inode = |file: io::Result<fs::DirEntry>| {
         file.ok()?.path().read_link().ok()?.to_str()?.strip_circumfix("socket:[", ']')?.parse().ok()

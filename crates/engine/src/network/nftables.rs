@@ -15,17 +15,18 @@ const TABLE: &[u8] = b"embermesh\0";
 /// A transaction has to fit into the socket's buffer.
 const CHANGES_AT_ONCE: usize = 128;
 
-/// Makes a chain of these rules at that hook.
+/// Makes a chain of these rules at that hook. After the routing, it is one that may change addresses.
 pub(super) fn install(netlink: &Netlink, hook: c_int, rules: Vec<Encoded>) -> io::Result<()> {
     let header = [libc::NFPROTO_INET as u8, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8];
     let create = |kind, attributes: &[Encoded]| {
         message(libc::NFNL_SUBSYS_NFTABLES << 8 | kind, libc::NLM_F_CREATE | libc::NLM_F_APPEND, &header, attributes)
     };
     let (table, chain) = (attribute(1, TABLE), format!("hook{hook}\0").into_bytes());
+    let kind = attribute(7, if hook == libc::NF_INET_POST_ROUTING { b"nat\0" } else { b"filter\0" });
     let hook = nested(4, &[number(1, hook), number(2, 0)]);
     let mut changes = vec![
         create(libc::NFT_MSG_NEWTABLE, std::slice::from_ref(&table)),
-        create(libc::NFT_MSG_NEWCHAIN, &[table.clone(), attribute(3, &chain), hook]),
+        create(libc::NFT_MSG_NEWCHAIN, &[table.clone(), attribute(3, &chain), hook, kind]),
     ];
     for rule in rules {
         changes.push(create(libc::NFT_MSG_NEWRULE, &[table.clone(), attribute(2, &chain), nested(4, &[rule])]));
@@ -38,8 +39,15 @@ pub(super) fn install(netlink: &Netlink, hook: c_int, rules: Vec<Encoded>) -> io
 }
 
 pub(super) fn destination(net: IpNet) -> Encoded {
+    address_at(if net.addr().is_ipv4() { 16 } else { 24 }, net)
+}
+
+pub(super) fn source(net: IpNet) -> Encoded {
+    address_at(if net.addr().is_ipv4() { 12 } else { 8 }, net)
+}
+
+fn address_at(offset: c_int, net: IpNet) -> Encoded {
     let network = octets(net.network());
-    let offset = if net.addr().is_ipv4() { 16 } else { 24 };
     let address = load(NFT_PAYLOAD_NETWORK_HEADER, offset, network.len() as c_int);
     [meta(libc::NFT_META_NFPROTO, &[family(net.addr())]), address, mask(&octets(net.netmask())), equals(&network)]
         .concat()
@@ -82,6 +90,11 @@ pub(super) fn discard() -> Encoded {
 pub(super) fn reject() -> Encoded {
     let code = attribute(2, &[libc::NFT_REJECT_ICMPX_ADMIN_PROHIBITED as u8]);
     expression("reject", &[number(1, libc::NFT_REJECT_ICMPX_UNREACH), code])
+}
+
+/// Gives the packet the address of the interface by which it leaves.
+pub(super) fn masquerade() -> Encoded {
+    expression("masq", &[])
 }
 
 /// Copies the packet at once to the socket that has subscribed to group 0.

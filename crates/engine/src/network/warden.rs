@@ -6,7 +6,7 @@
 //! For that reason a SIGTERM, too, ends it only once no agent is connected.
 
 use std::io::{self, IoSlice, Read, Write};
-use std::net::Ipv4Addr;
+
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
@@ -36,7 +36,6 @@ pub(super) const OUTLET: u8 = b'o';
 pub(super) const HOSTS: u8 = b'h';
 const MOST_LISTENERS: usize = 1000;
 const DIAL_EVERY: Duration = Duration::from_millis(100);
-const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The argument of `__network`, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -104,9 +103,10 @@ pub(crate) fn serve(mut agent: UnixStream, set_up: io::Result<()>, outlet: Optio
             [OUTLET] => write_file(&agent, outlet.map(|outlet| &outlet.listener))?,
             [HOSTS] => write_file(&agent, outlet.map(|outlet| &outlet.hosts))?,
             _ => {
-                let all = listeners::all().into_iter().map(|(address, _)| address);
-                let of_program =
-                    all.filter(|it| it.ip() != DOCKERS_RESOLVER && it.ip() != siblings::IP && it.port() != relay::PORT);
+                let all = listeners::in_network_of("self").into_iter().map(|(address, _)| address);
+                let of_program = all.filter(|it| {
+                    it.ip() != listeners::DOCKERS_RESOLVER && it.ip() != siblings::IP && it.port() != relay::PORT
+                });
                 write_line(&agent, &Vec::from_iter(of_program.take(MOST_LISTENERS)))?;
             }
         }

@@ -16,6 +16,7 @@ use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
+use embermesh_types::ports::Endpoint;
 use futures::future::{BoxFuture, join_all};
 use http::{Request, Response};
 use parking_lot::Mutex;
@@ -482,9 +483,9 @@ impl Services for ProcessEngine {
         container.server()?.request(&container.ended, request).await
     }
 
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+    async fn connect(&self, id: &str, endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError> {
         let container = self.shared.table.get(id)?;
-        Ok(Box::new(container.server()?.open_connection(&container.ended).await?))
+        Ok(Box::new(container.server()?.open_connection(&container.ended, endpoint).await?))
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {

@@ -80,7 +80,7 @@ fn runs(pid: i32) -> bool {
     Stat::read(pid).is_some_and(|stat| !matches!(stat.state, b'T' | b't' | b'Z' | b'X'))
 }
 
-pub(super) fn signal_all(pids: &[i32], signal: Signal) {
+pub(crate) fn signal_all(pids: &[i32], signal: Signal) {
     for pid in pids {
         // The process may have exited meanwhile. The next pass checks.
         let _ = kill(Pid::from_raw(*pid), signal);

@@ -29,7 +29,7 @@ mod container;
 mod control;
 mod engine;
 mod failure;
-mod freeze;
+pub(crate) mod freeze;
 mod interpreters;
 mod keeper;
 mod launch;

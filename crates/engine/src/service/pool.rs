@@ -53,6 +53,11 @@ impl Pool {
         Arc::new(Self { most_idle, state: Mutex::default() })
     }
 
+    /// Another one of the same size.
+    pub(super) fn like(&self) -> Arc<Self> {
+        Self::new(self.most_idle)
+    }
+
     pub(super) fn take(&self) -> Option<Connection> {
         let (idle, now) = (&mut self.state.lock().idle, Instant::now());
         let at = idle.iter().rposition(|(expiry, connection)| now < *expiry && connection.is_ready())?;

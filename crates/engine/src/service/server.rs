@@ -1,5 +1,8 @@
 //! A service's program as the agent sees it.
 
+mod endpoints;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -8,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use embermesh_host::write_batching::Cohort;
+use embermesh_types::ports::Endpoint;
 use embermesh_types::service::{Service, Workload};
 use futures::FutureExt as _;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
@@ -25,6 +29,7 @@ use super::pool::{Connection, Pool};
 use super::{Body, NOT_READY, STOP_TIMEOUT, error_page, greeting};
 use crate::logs::{LogSink, Stream};
 use crate::network::door::Door;
+use crate::network::gateway::Station;
 use crate::network::{buffers, internal, listeners, visitor};
 use crate::{ContainerSpec, EngineError, MemoryUse};
 
@@ -52,6 +57,10 @@ pub(crate) struct Server {
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
     pool: Arc<Pool>,
+    /// Those of its further web ports.
+    other_pools: Mutex<HashMap<Endpoint, Arc<Pool>>>,
+    /// Those of a stack's members.
+    stations: OnceLock<BTreeMap<String, Arc<Station>>>,
     /// When its present pause took hold.
     frozen_at: Mutex<Option<Instant>>,
     logs: Arc<dyn LogSink>,
@@ -125,6 +134,8 @@ impl Server {
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
+            other_pools: Mutex::default(),
+            stations: OnceLock::new(),
             frozen_at: Mutex::default(),
             logs,
             used: Arc::default(),
@@ -215,6 +226,8 @@ impl Server {
     pub(crate) async fn check_again(&self) -> Result<(), EngineError> {
         let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(EngineError::starting)?;
         match self.settings.workload() {
+            // Its members start again by themselves.
+            _ if self.settings.stack.is_some() && self.settings.ready.is_none() => return Ok(()),
             Workload::Http => {}
             Workload::Worker => return Ok(()),
             // Some servers count each connection that says nothing against its sender.
@@ -271,15 +284,21 @@ impl Server {
         static REQUESTS: Cohort = Cohort::new();
         let member = REQUESTS.join();
         member.let_others_catch_up().await;
-        let (place, address) = self.destination(ended)?;
+        self.destination(ended)?;
+        let endpoint = request.extensions().get::<Endpoint>().cloned();
+        let other_pool = endpoint.as_ref().map(|endpoint| self.pool_of(endpoint));
+        let pool = other_pool.as_ref().unwrap_or(&self.pool);
         let mut request = self.framed(request);
         // Each repetition uses up an idle connection.
         loop {
-            let (connection, is_new) = match self.pool.take() {
+            let (connection, is_new) = match pool.take() {
                 Some(connection) => (connection, false),
-                None => (Box::pin(self.connect(place, address)).await.map_err(not_connected)?, true),
+                None => {
+                    let stream = Box::pin(self.reach(ended, endpoint.as_ref())).await?;
+                    (Box::pin(self.speak(stream)).await.map_err(not_connected)?, true)
+                }
             };
-            let mut failure = match self.pool.send(connection, request).await {
+            let mut failure = match pool.send(connection, request).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -291,9 +310,12 @@ impl Server {
         }
     }
 
-    pub(crate) async fn open_connection(&self, ended: &SetOnce<String>) -> Result<internal::Connection, EngineError> {
-        let (place, address) = self.destination(ended)?;
-        self.dial(place, address).await.and_then(internal::Connection::new).map_err(not_connected)
+    pub(crate) async fn open_connection(
+        &self,
+        ended: &SetOnce<String>,
+        endpoint: Option<&Endpoint>,
+    ) -> Result<internal::Connection, EngineError> {
+        internal::Connection::new(self.reach(ended, endpoint).await?).map_err(not_connected)
     }
 
     fn destination(&self, ended: &SetOnce<String>) -> Result<(&Place, SocketAddr), EngineError> {
@@ -306,11 +328,12 @@ impl Server {
     /// A connection that is kept over a pause would be closed at the thaw, under the first request.
     pub(crate) fn close_idle(&self) {
         self.pool.clear();
+        self.other_pools.lock().values().for_each(|pool| pool.clear());
     }
 
     /// Ends the program's own network too.
     pub(crate) fn close(&self) {
-        self.pool.clear();
+        self.close_idle();
         if let Some(Place { door: Some(door), .. }) = self.place.get() {
             door.close();
         }
@@ -360,8 +383,12 @@ impl Server {
         processes: impl Fn() -> Vec<i32> + Send + 'static,
     ) -> Result<Vec<SocketAddr>, Unready> {
         let Place { port, door } = place.clone();
-        let listed =
-            spawn_blocking(move || door.map_or_else(|| listeners::of(processes, port), |door| door.listeners()));
+        let front = self.station(None).cloned();
+        let listed = spawn_blocking(move || match (front, door) {
+            (Some(front), _) => Ok(front.listeners()),
+            (None, Some(door)) => door.listeners(),
+            (None, None) => listeners::of(processes, port),
+        });
         let listed = listed.await.unwrap_or_else(|error| Err(error.into()));
         let listed = listed.map_err(|error| Unready { why: error.to_string(), is_wrong: false })?;
         let on_port = Vec::from_iter(listed.iter().copied().filter(|listener| listener.port() == port));
@@ -369,10 +396,21 @@ impl Server {
             return Ok(on_port);
         }
         let named = Vec::from_iter(listed.iter().take(MOST_NAMED).map(ToString::to_string)).join(", ");
-        let why = match place.door {
+        let why = match (&self.settings.stack, &place.door) {
+            (Some(stack), _) if listed.is_empty() => format!("member {} listens on no port yet", stack.front),
+            (Some(stack), _) => {
+                let ports = BTreeSet::from_iter(listed.iter().take(MOST_NAMED).map(|at| at.port().to_string()));
+                format!(
+                    "member {} listens on port {}, but not on {port}",
+                    stack.front,
+                    Vec::from_iter(ports).join(", ")
+                )
+            }
             _ if listed.is_empty() => format!("it listens on no port, and $PORT is {port}"),
-            Some(_) => format!("it listens on {named} instead of port {port}: have it use $PORT, or give --port"),
-            None => format!("it listens on {named} instead of port {port}: have it use $PORT"),
+            (None, Some(_)) => {
+                format!("it listens on {named} instead of port {port}: have it use $PORT, or give --port")
+            }
+            (None, None) => format!("it listens on {named} instead of port {port}: have it use $PORT"),
         };
         Err(Unready { why, is_wrong: !listed.is_empty() })
     }
@@ -419,19 +457,27 @@ impl Server {
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
-        let stream = self.dial(place, address).await?;
+        self.speak(self.dial(place, address).await?).await
+    }
+
+    async fn speak(&self, stream: TcpStream) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         timeout(CONNECT, Connection::new(stream, self.settings.h2c)).await?.map_err(io::Error::other)
     }
 
     async fn dial(&self, place: &Place, address: SocketAddr) -> io::Result<TcpStream> {
+        self.dial_as(place, address, self.has_visitor_address).await
+    }
+
+    async fn dial_as(&self, place: &Place, address: SocketAddr, is_visitor: bool) -> io::Result<TcpStream> {
         let dial = async {
-            let socket = match place.door.clone() {
-                Some(door) => spawn_blocking(move || door.socket(address)).await??,
-                None if address.is_ipv4() => TcpSocket::new_v4()?,
-                None => TcpSocket::new_v6()?,
+            let socket = match (self.station(None).cloned(), place.door.clone()) {
+                (Some(front), _) => spawn_blocking(move || front.gateway.socket()).await??,
+                (None, Some(door)) => spawn_blocking(move || door.socket(address)).await??,
+                (None, None) if address.is_ipv4() => TcpSocket::new_v4()?,
+                (None, None) => TcpSocket::new_v6()?,
             };
-            if place.door.is_some() && self.has_visitor_address {
+            if place.door.is_some() && is_visitor {
                 visitor::bind(&socket, address)?;
             }
             buffers::limit_received(&socket)?;

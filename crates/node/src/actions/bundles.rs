@@ -18,7 +18,9 @@ impl Actions {
         let Change::Action(change) = change else { return Ok(Vec::new()) };
         let mut restored = Vec::from_iter(change.restores.iter().flat_map(|earlier| earlier.bundles()).cloned());
         let (image, mut held) = (change.image_bundle.as_mut().map(|image| &mut image.0), Vec::new());
-        for named in restored.iter_mut().chain(&mut change.bundle).chain(image) {
+        let stack = change.service.as_mut().and_then(|service| service.stack.as_mut());
+        let of_stack = Vec::from_iter(stack.into_iter().flat_map(|stack| Arc::make_mut(stack).bundles_mut()));
+        for named in restored.iter_mut().chain(&mut change.bundle).chain(image).chain(of_stack) {
             let bundle = self.bundles.complete(namespace, &named.hash).await?;
             named.bytes = bundle.bytes();
             held.push(bundle);
@@ -37,7 +39,8 @@ impl Actions {
         let held = self.complete_bundles(namespace, change).await?;
         if let Change::Action(change) = change {
             let image = change.image_bundle.as_ref().map(|image| &image.0);
-            for named in change.bundle.iter().chain(image) {
+            let of_stack = Vec::from_iter(change.stack().into_iter().flat_map(|stack| stack.bundles()));
+            for named in change.bundle.iter().chain(image).chain(of_stack) {
                 self.bundles.spread_new(namespace, name, &named.hash).await;
             }
         }

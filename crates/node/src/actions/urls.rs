@@ -1,5 +1,7 @@
 //! Tells users where this node serves a service.
 
+use embermesh_types::service::{USUAL_CONNECTIONS, USUAL_SLOTS};
+
 use super::Actions;
 use super::registry::entity::Action;
 
@@ -21,7 +23,7 @@ impl Actions {
         action.hosts().into_iter().map(url).collect()
     }
 
-    /// Why a service has no URL here, or why one of them does not lead to it.
+    /// Why a service has no URL here, or why one of them or a published port does not lead to it.
     pub(super) fn url_warnings(&self, action: &Action) -> Vec<String> {
         let (registry, hosts, node) = (self.registry(), action.hosts(), self.context.id());
         let of_ingress = (self.context.config().listen.ingress.is_none() && !hosts.is_empty()).then(|| {
@@ -30,9 +32,19 @@ impl Actions {
                  `init` or `join` made it, run `embermesh init --ingress 0.0.0.0:8080 && systemctl restart embermesh` on its host"
             )
         });
+        let slots = action.limits.concurrency;
+        let of_slots = (slots == USUAL_SLOTS && action.published_ports().next().is_some()).then(|| {
+format!("each connection to a published port takes one of the service's {slots} slots: give --concurrency {USUAL_CONNECTIONS}")
+});
         let lost = hosts
             .iter()
             .filter_map(|host| registry.check_granted(action, host).and(registry.check_free(action, host)).err());
-        lost.map(|error| error.to_string()).chain(of_ingress).collect()
+        let check_port =
+            |port| registry.check_port_granted(action, port).and(registry.check_port_free(action, port)).err();
+        lost.chain(action.published_ports().filter_map(check_port))
+            .map(|error| error.to_string())
+            .chain(of_ingress)
+            .chain(of_slots)
+            .collect()
     }
 }

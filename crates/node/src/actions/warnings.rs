@@ -5,6 +5,7 @@ use std::sync::Arc;
 use embermesh_core::placement::{Profile, Wishes};
 use embermesh_engine::Runtime;
 use embermesh_types::annotations::{HOST_NAME, REQUIRE_LABELS};
+use embermesh_types::service::Service;
 use embermesh_types::{labels, name};
 
 use super::registry::{ActionChange, RegistryError};
@@ -33,6 +34,20 @@ impl Actions {
         let is_new = set.is_some_and(|set| before.and_then(|before| before.annotation(HOST_NAME)) != Some(&set.value));
         if is_new && !change.is_import && change.restores.is_none() {
             self.membership.check_all_know(Feature::HostName).map_err(RegistryError::BadService)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_stacks_are_known(
+        &self,
+        change: &ActionChange,
+        before: Option<&Action>,
+    ) -> Result<(), ActionError> {
+        let needs_it = |service: &Service| service.stack.is_some() || !service.ports.is_empty();
+        if change.service.as_ref().is_some_and(needs_it)
+            && !before.and_then(Action::service).is_some_and(|it| needs_it(it))
+        {
+            self.membership.check_all_know(Feature::Stacks).map_err(RegistryError::BadService)?;
         }
         Ok(())
     }

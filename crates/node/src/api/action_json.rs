@@ -8,6 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use embermesh_types::action::{Further, KeyValue, Kind, Limits, UnknownKind};
 use embermesh_types::annotations::PROVIDE_API_KEY;
+use embermesh_types::bundle::BundleRef;
+use embermesh_types::image;
 use embermesh_types::json::Json;
 use embermesh_types::name::{self, EntityName};
 use embermesh_types::overview::Price;
@@ -16,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::{body, entities};
-use crate::actions::registry::entity::BundleRef;
+
 use crate::actions::registry::{ActionChange, LimitsChange, Metadata, entity};
 use crate::containers::runtime_request::Code;
 
@@ -170,7 +172,7 @@ struct Exec<'a> {
     image_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     image_arch: Option<&'a str>,
-    /// Of both bundles together.
+    /// Of all its bundles together.
     #[serde(skip_serializing_if = "Option::is_none")]
     bundle_bytes: Option<u64>,
     /// Whether the code is base64.
@@ -243,8 +245,8 @@ impl AskedExec<'_> {
         if self.bundle.is_some() && self.code.as_ref().is_some_and(|code| !code.0.is_empty()) {
             return Err("it has both exec.code and exec.bundle: leave one out");
         }
-        let is_word = |text: &String| text.len() <= 32 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        if !self.image_arch.as_ref().is_none_or(is_word) {
+
+        if !self.image_arch.as_deref().is_none_or(image::is_arch) {
             return Err("exec.image_arch is no processor: write e.g. x86_64 or aarch64");
         }
         match (&self.image, &self.image_bundle, &self.image_id) {

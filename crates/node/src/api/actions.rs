@@ -129,7 +129,11 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let with_code = request.query().flag("code", true)?;
-    let entry = entities::delete(&front, &request).await?;
+    let entry = entities::delete::<Action>(&front, &request).await?;
+    if entry.stack().is_some() {
+        let secrets = Vec::from_iter(entry.revisions().flat_map(|revision| revision.secret_names()));
+        front.node.actions.delete_unused_secrets((&entry.namespace, &entry.name), &secrets).await;
+    }
     show_changed(&front, entry, with_code, Vec::new()).await
 }
 

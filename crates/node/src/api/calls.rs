@@ -5,12 +5,13 @@ use embermesh_core::input::Calls;
 use embermesh_proto::v1::RequestsCommand;
 use embermesh_types::mesh_api::LogTail;
 use embermesh_types::requests::MOST_LISTED;
+use embermesh_types::stack::is_line_of;
 use http::StatusCode;
 
 use super::activations::activation_id;
 use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, json, json_large};
-use super::{Shared, actions, mesh};
+use super::{Shared, actions, members, mesh};
 use crate::activations::records::{Gathered, Scope, Sought};
 
 const USUALLY_LISTED: u32 = 30;
@@ -61,7 +62,10 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
 pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
     let (namespace, query) = (request.namespace()?, request.query());
     let name = request.service()?;
-    let action = actions::resolve(&front, namespace, &name).await.map(|target| target.action);
+    let (action, member) = match members::resolve(&front, namespace, &name).await {
+        Ok((action, member)) => (Ok(action), member),
+        Err(error) => (Err(error), None),
+    };
     if action.as_ref().is_ok_and(|action| action.service().is_none() || action.namespace != namespace) {
         let why = format!(
             "`{name}` is no service of this namespace: `embermesh activation poll {name}` shows a function's logs"
@@ -71,7 +75,8 @@ pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
     let service = ActionId::new(namespace, action.as_ref().map_or(&*name, |action| &*action.name));
     let after = query.text("after")?.unwrap_or_default();
     let _turn = front.surveys.turn(request.grant()?).await?;
-    let log = front.node.operations.service_log(&service, &after).await?;
+    let mut log = front.node.operations.service_log(&service, &after).await?;
+    log.lines.retain(|line| member.as_ref().is_none_or(|member| is_line_of(member, &line.text)));
     // A service in its first trial has lines, but is no action yet.
     if log.next.is_empty() {
         action?;

@@ -8,7 +8,7 @@ use http::StatusCode;
 
 use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request, json};
-use super::{Shared, actions, deploy_volumes, entities, mesh};
+use super::{Shared, actions, deploy_stacks, deploy_volumes, entities, mesh};
 use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, Draft, RegistryError};
 use crate::operate::Trial;
@@ -18,11 +18,23 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     change.supersedes = request.query().text("supersedes")?.map(|revision| revision.to_string());
     let force = request.query().flag("force", false)?;
     entities::authorize_action(&front, &request, &mut change)?;
-    let (namespace, name) = (request.namespace()?, request.entity_name()?);
-    front.node.actions.look_up_at_peers(namespace, &name).await;
-    let draft = front.node.actions.draft(namespace, &name, change, code).await?;
-    drop(turn);
-    json(StatusCode::OK, &Box::pin(deploy_volumes::deploy(front, request, draft, force)).await?)
+    let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
+    let (names, actions) = ((&*namespace, &*name), &front.node.actions);
+    actions.look_up_at_peers(&namespace, &name).await;
+    Box::pin(deploy_stacks::prepare(&front, names, &mut change)).await?;
+    let secret = change.stack().map(|stack| stack.secret.clone());
+    let deployed = async {
+        let draft = actions.draft(&namespace, &name, change, code).await?;
+        drop(turn);
+        Box::pin(deploy_volumes::deploy(front.clone(), request, draft, force)).await
+    };
+    let deployed = deployed.await;
+    if let Some(own) = secret {
+        actions.delete_unused_secrets(names, own.as_slice()).await;
+    }
+    let mut deployed = deployed?;
+    deployed.warnings.extend(front.node.services.open_ports_for(deployed.published.keys()));
+    json(StatusCode::OK, &deployed)
 }
 
 /// The list of revisions, or with `version` that one as an action.

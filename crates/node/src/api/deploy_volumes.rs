@@ -119,7 +119,8 @@ impl Seeded {
 /// The paths that have to be added to the service's volume.
 async fn declared_paths(front: &Shared, draft: &Draft, force: bool) -> Result<Vec<String>, ApiError> {
     let entry = &draft.entry;
-    if !entry.runs_image() || !entry.protects_local_data() {
+    // A stack keeps what the images of its members declare in its one path.
+    if !entry.runs_image() || entry.stack().is_some() || !entry.protects_local_data() {
         return Ok(Vec::new());
     }
     let mut declared = front.node.operations.unkept_paths(entry).await?;

@@ -352,6 +352,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         RegistryError::Conflict { .. }
         | RegistryError::Overtaken { .. }
         | RegistryError::HostTaken { .. }
+        | RegistryError::PortTaken { .. }
         | RegistryError::SecretInUse { .. }
         | RegistryError::RevisionsExhausted { .. } => StatusCode::CONFLICT,
         RegistryError::NotFound { .. } | RegistryError::NoRevision { .. } => StatusCode::NOT_FOUND,
@@ -362,6 +363,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
             | ReferenceError::PackageToBinding,
         ) => StatusCode::CONFLICT,
         RegistryError::Reference(ReferenceError::NotShared(_) | ReferenceError::BuiltIn(_))
+        | RegistryError::PortNotGranted { .. }
         | RegistryError::HostNotGranted { .. } => StatusCode::FORBIDDEN,
         RegistryError::Reference(_)
         | RegistryError::BadName { .. }

@@ -5,7 +5,7 @@ use embermesh_http::exec::{Command, PROTOCOL};
 
 use super::error::{ApiError, bad_request};
 use super::request::{Answer, Request};
-use super::{Shared, actions, mesh};
+use super::{Shared, members, mesh};
 use crate::operate::OperatorError;
 use crate::services::{Error, Exec, Target};
 
@@ -14,7 +14,7 @@ pub(super) async fn exec(front: Shared, mut request: Request) -> Answer {
     let command: Command = mesh::body(&mut request).await?;
     let (namespace, query) = (request.namespace()?, request.query());
     let name = request.service()?;
-    let action = actions::resolve(&front, namespace, &name).await?.action;
+    let (action, member) = members::resolve(&front, namespace, &name).await?;
     if action.service().is_none() || action.namespace != namespace {
         return Err(bad_request(format!("`{name}` is no service of this namespace, and only services run commands")));
     }
@@ -26,7 +26,7 @@ pub(super) async fn exec(front: Shared, mut request: Request) -> Answer {
             Target::Container(id.parse().map_err(|_| bad_request(format!("`{id}` is no container's id")))?)
         }
     };
-    let exec = Exec { command, key: request.caller()?.key_name(), target };
+    let exec = Exec { command: Command { member, ..command }, key: request.caller()?.key_name(), target };
     let session = Box::pin(front.node.services.exec(&action, exec)).await.map_err(refusal)?;
     Ok(Response::upgrade(PROTOCOL, Box::new(|caller| Box::pin(session.attend(caller)))))
 }

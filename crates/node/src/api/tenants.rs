@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::KeyValue;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::{DOMAINS, LimitsBody, LimitsSet};
+use embermesh_types::tenant_api::{DOMAINS, LimitsBody, LimitsSet, PORTS};
 use http::{Method, StatusCode};
 
 use super::request::{Answer, Request, json};
@@ -30,7 +30,7 @@ pub(super) async fn in_use(front: Shared, request: Request) -> Answer {
     json(StatusCode::OK, &front.node.operations.limits_in_use(request.namespace()?).await)
 }
 
-/// A POST changes the limits that it names, and a PUT removes all others. Domains go only by name, since services go
+/// A POST changes the limits that it names, and a PUT removes all others. Domains and ports go only by name, since services go
 /// offline with them.
 pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     let (LimitsBody { limits }, namespace) = (mesh::body(&mut request).await?, request.namespace()?.to_owned());
@@ -50,7 +50,7 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
             ))
             .into());
         }
-        dropped.extend(present.into_keys().filter(|name| name != DOMAINS));
+        dropped.extend(present.into_keys().filter(|name| name != DOMAINS && name != PORTS));
     }
     let changes_domains = named.iter().map(|limit| &limit.key).chain(&dropped).any(|name| name == DOMAINS);
     let served = if changes_domains { front.node.actions.registry().served_hosts() } else { BTreeMap::new() };

@@ -159,8 +159,11 @@ impl Adopter {
         let mut spec = self.containers.register_container(container, entry, program, entry.limits.memory);
         if let Some(local) = self.containers.get(container) {
             local.log.had_runs();
-            local.log.mask(self.actions.secrets_of(entry).await.unwrap_or_default().values());
+            let secrets = self.actions.secrets_of(entry).await.unwrap_or_default();
+            let of_stack = self.actions.masked_values(entry).await;
+            local.log.mask(secrets.values().chain(&of_stack));
         }
+        self.containers.add_stack(entry, false, &mut spec).await?;
         if spec.service.is_some() {
             // The core retires it if the service has changed meanwhile.
             self.actions.look_up_at_peers(&entry.namespace, &entry.name).await;

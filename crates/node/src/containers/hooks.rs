@@ -1,11 +1,12 @@
 //! The commands that a service's start runs in its container: a release command, and a TCP service's `--ready`.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use embermesh_core::input::StartFailure;
 use embermesh_engine::Engine;
-use embermesh_engine::logs::{LineParser, LogSink, Stream};
+use embermesh_engine::logs::{LineParser, LogSink, Prefixed, Stream};
 use embermesh_engine::service::NOT_READY;
 use embermesh_http::exec::{Command, Frame, PING_EVERY};
 use embermesh_types::service::{RELEASE_PREFIX, Service};
@@ -27,14 +28,11 @@ const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
 pub(super) struct StartCommands<'a> {
     pub(super) engine: &'a dyn Engine,
     pub(super) local: &'a LocalContainer,
-    pub(super) logs: &'a dyn LogSink,
+    pub(super) logs: &'a Arc<dyn LogSink>,
 }
 
-#[derive(Debug)]
-struct Prefixed<'a>(&'a dyn LogSink);
-
 pub(super) fn command_of(service: &Service, line: &str) -> Command {
-    Command { words: service.words_of(line), terminal: None }
+    Command { words: service.words_of(line), terminal: None, member: None }
 }
 
 impl StartCommands<'_> {
@@ -43,7 +41,7 @@ impl StartCommands<'_> {
         let Self { local, logs, .. } = *self;
         let patience = local.entry.service().and_then(|service| service.release_patience_ms());
         let patience = Duration::from_millis(patience.unwrap_or_default());
-        let prefixed = Prefixed(logs);
+        let prefixed = Prefixed { prefix: RELEASE_PREFIX.to_owned(), sink: logs.clone() };
         let began = SystemTime::now();
         sleep(FILE_CLOCK_LAG).await;
         let how = tokio::select! {
@@ -138,12 +136,4 @@ impl StartCommands<'_> {
         logs.into_iter().for_each(|logs| [&mut stdout, &mut stderr].into_iter().for_each(|lines| lines.finish(logs)));
         status
     }
-}
-
-impl LogSink for Prefixed<'_> {
-    fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
-        self.0.line(stream, None, &format!("{RELEASE_PREFIX}{text}"));
-    }
-
-    fn end(&self, _: Stream, _: &str) {}
 }

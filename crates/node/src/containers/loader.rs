@@ -37,12 +37,14 @@ pub(crate) struct CodeLoader {
 impl CodeLoader {
     /// Fetches and unpacks what a service's start needs, while its old container still serves. The result keeps the code here.
     pub(crate) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
-        if self.loaded_image(entry).await?.is_none()
-            && let Some((images, name)) = self.engine.images().zip(entry.program().and_then(|it| it.image.as_ref()))
-        {
+        self.loaded_image(entry).await?;
+        self.bundles_of_stack(entry).await?;
+        if let Some(images) = self.engine.images() {
             let revision = self.actions.registry().revision_label(entry);
-            let pulled = images.pull_image(name, [&entry.namespace, &entry.name, &revision]).await;
-            pulled.map_err(|error| (StartFailure::Engine, error.to_string()))?;
+            for name in Vec::from_iter(entry.named_images()) {
+                let pulled = images.pull_image(name, [&entry.namespace, &entry.name, &revision]).await;
+                pulled.map_err(|error| (StartFailure::Engine, error.to_string()))?;
+            }
         }
         let Some(packed) = archive_of(entry) else { return self.unpacked_bundle(entry).await };
         let file = self.code_file(trial, &packed.hash).await?;

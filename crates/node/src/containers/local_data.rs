@@ -289,6 +289,9 @@ pub(crate) fn at_risk(container: &str, databases: &[String]) -> String {
 /// How a service keeps what it has written outside a volume.
 pub(crate) fn advice(service: &Action) -> &'static str {
     match (service.volume().is_some(), service.runs_image()) {
+        _ if service.stack().is_some() => {
+            "copy that to one of the member's volumes with `embermesh exec`, have the Compose file use it there, and deploy with --force; or deploy with --disposable, if that is no data"
+        }
         (false, true) => {
             "deploy it with `--volume FOLDER`, which begins with what the container has there; or with --disposable, if that is no data"
         }

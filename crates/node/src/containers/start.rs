@@ -136,6 +136,7 @@ impl Containers {
         if trial.is_some() {
             self.watch_trial(container, &mut spec);
         }
+        Box::pin(self.add_stack(&entry, trial.is_some(), &mut spec)).await.map_err(|why| (StartFailure::Init, why))?;
         Box::pin(self.search.admit_start(container)).await?;
         let id = spec.id.clone();
         let bundle =
@@ -147,7 +148,7 @@ impl Containers {
         }
         let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
         let volume = volume.map(VolumeSpec::path_in_container);
-        if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
+        if let Some(service) = spec.service.as_mut().filter(|_| entry.runs_image()) {
             service.env = self.environment_of_image(container, &entry, volume.as_deref()).await?;
         }
         Box::pin(self.keeper_leases.admit_start(container)).await?;
@@ -206,7 +207,7 @@ impl Containers {
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
-        let commands = StartCommands { engine: self.engine(), local: &local, logs: &*spec.logs };
+        let commands = StartCommands { engine: self.engine(), local: &local, logs: &spec.logs };
         if let Some(command) = release {
             self.trials.begin_release(action).map_err(|why| (StartFailure::Init, why))?;
             Box::pin(commands.release(&command)).await?;
@@ -232,7 +233,8 @@ impl Containers {
         let secrets = self.actions.secrets_of(action).await;
         let secrets = secrets.map_err(|error| (StartFailure::Init, format!("Initialization has failed: {error}")))?;
         let local = self.get(container).ok_or_else(given_up)?;
-        local.log.mask(secrets.values());
+        let of_stack = self.actions.masked_values(action).await;
+        local.log.mask(secrets.values().chain(&of_stack));
         let mut variables = variables::of(action, self.package_of(action).await.as_deref(), volume);
         variables.extend(secrets.clone());
         if action.service().is_some() {

@@ -356,6 +356,7 @@ impl Node {
                 volumes: volumes.clone(),
                 down_services,
                 certificates: certificates.clone(),
+                services: services.clone(),
                 actions: actions.clone(),
                 containers: containers.clone(),
                 records: records.clone(),
@@ -429,6 +430,7 @@ impl Node {
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
             lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener, port_80))));
+            lifecycle.until_stopped(parts.services.clone().serve_published_ports());
         }
         lifecycle.until_stopped(parts.certificates.clone().follow_files());
         lifecycle.until_stopped(parts.certificates.clone().keep_ordered());

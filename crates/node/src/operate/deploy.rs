@@ -156,9 +156,20 @@ impl Operations {
             .concat(),
             notes: Vec::new(),
             urls: self.actions.urls(entry),
-            ingress_addr: server.and(self.context.config().listen.ingress),
+            ingress_addr: self
+                .context
+                .config()
+                .listen
+                .ingress
+                .filter(|_| server.is_some() || entry.published_ports().next().is_some()),
             private: self.keyring.is_some() && server.is_some_and(|service| !service.public),
             internal_addr: entry.internal_addr(),
+            published: entry
+                .service()
+                .into_iter()
+                .flat_map(|it| it.published())
+                .map(|(port, at)| (port, at.to_string()))
+                .collect(),
         }
     }
 

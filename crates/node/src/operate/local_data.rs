@@ -69,8 +69,7 @@ impl Operations {
 
     /// Comes before a secret gets another value, which replaces the containers that have the old one.
     pub(crate) async fn check_secret_drops_no_data(&self, namespace: &str, secret: &str) -> Result<(), OperatorError> {
-        let gets_it =
-            |action: &Action| action.namespace == namespace && action.secrets().values().any(|it| it == secret);
+        let gets_it = |action: &Action| action.namespace == namespace && action.secret_names().any(|it| it == secret);
         self.check_drops_no_data(&aside(|| self.actions.registry().all::<Action>(gets_it))).await
     }
 

@@ -197,7 +197,7 @@ impl Operations {
             fault_injection: self.faults.is_some(),
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
-            problems: self.membership.problems(),
+            problems: [self.membership.problems(), self.services.port_problems()].concat(),
             incidents: self.incidents(),
             missing_guards: self.containers.missing_guards(),
             certificate_problems: self.certificates.problems(),

@@ -46,6 +46,8 @@ pub(crate) enum Feature {
     Tenures,
     /// It stops without waiting for the primaries whose 202s it holds, which would then lack its vote.
     DefaultCopies,
+    /// It can't run one, and would send the visitors of a further port to the main one.
+    Stacks,
 }
 
 impl Release {
@@ -95,7 +97,7 @@ impl Feature {
 
     fn protocol(self) -> u32 {
         match self {
-            Self::AddedVolume | Self::HostName | Self::Tenures | Self::DefaultCopies => 7,
+            Self::AddedVolume | Self::HostName | Self::Tenures | Self::DefaultCopies | Self::Stacks => 7,
         }
     }
 
@@ -107,6 +109,7 @@ impl Feature {
             Self::HostName => "the annotation `host-name`",
             Self::Tenures => "a failover",
             Self::DefaultCopies => "a second copy of 202s by default",
+            Self::Stacks => "a stack, or a service with several ports,",
         }
     }
 }

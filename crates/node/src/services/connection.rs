@@ -14,6 +14,7 @@ use embermesh_engine::EngineError;
 use embermesh_engine::network::internal::Connection;
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_http::Stream;
+use embermesh_types::ports::Endpoint;
 use http::Method;
 use http_body_util::BodyExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -30,7 +31,7 @@ use crate::containers::LocalContainer;
 use crate::containers::traffic::{Attachment, Traffic};
 
 /// The pause after a failed accept, which is most likely for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the last bytes of a client's container may take after its end.
 const LAST_BYTES: Duration = Duration::from_secs(5);
 /// How long a client may take to hear that its server has closed. An earlier drop would overtake that with a reset.
@@ -68,11 +69,13 @@ impl Services {
             let service = self.actions.registry().tcp_service_at(&local.entry.namespace, *named.ip());
             let service = service.ok_or_else(|| format!("{named} is no TCP service of this namespace"))?;
             let address = service.internal_addr().unwrap_or_default();
-            if service.service().and_then(|service| service.port) != Some(named.port()) {
-                return Err(format!("the TCP service is at {address}, and not on port {}", named.port()));
-            }
+            let endpoint = service.service().and_then(|service| service.endpoint_at(named.port()));
+            let endpoint =
+                endpoint.ok_or_else(|| format!("the TCP service is at {address}, and not on port {}", named.port()))?;
             let _seat = self.seats.take(&service.namespace).ok_or("the node has no room for more connections")?;
-            Box::pin(self.connect(&service, Some(client))).await.map_err(|error| format!("{address}: {error}"))
+            Box::pin(self.connect(&service, endpoint, Some(client)))
+                .await
+                .map_err(|error| format!("{address}: {error}"))
         };
         let opened = tokio::select! {
             opened = open => opened,
@@ -97,12 +100,16 @@ impl Services {
     pub(crate) async fn connect(
         self: &Arc<Self>,
         action: &Arc<Action>,
+        endpoint: Endpoint,
         client: Option<ContainerId>,
     ) -> Result<Opened, Error> {
         let traffic = client.as_ref().and_then(|id| Some(self.containers.get(id.number)?.traffic.clone()));
         traffic.iter().for_each(|traffic| traffic.watch(&self.context));
         let ticket = self.admit(action, 0).await?;
         let mut offer = Offer::of(Method::CONNECT, Errand::Connection { client });
+        if action.service().is_none_or(|service| !service.tcp || service.main_endpoint().as_ref() != Some(&endpoint)) {
+            offer.head.extensions.insert(endpoint);
+        }
         let mut report = self.report(action, &mut offer.head);
         let dispatched = self.dispatch(action, &offer, Tokens::default(), ticket.map(Arc::new), &mut report).await;
         let (response, slot) = dispatched.inspect_err(|error| report.fail(error))?;
@@ -112,12 +119,13 @@ impl Services {
     }
 
     /// The connection has a slot in this node's container.
-    pub(super) async fn connect_to(&self, local: &LocalContainer) -> Sent {
+    pub(super) async fn connect_to(&self, local: &LocalContainer, endpoint: Option<&Endpoint>) -> Sent {
         let Some(engine) = self.containers.engine().services() else { return Ok(None) };
         loop {
-            match engine.connect(&local.id).await {
+            match engine.connect(&local.id, endpoint).await {
                 Ok(connection) => return Ok(Some(Rest::upgrade(connection))),
                 Err(EngineError::Busy(_)) => sleep(BUSY_PAUSE).await,
+                Err(EngineError::Closed(why)) => return Err(Error::NotRun(why)),
                 Err(_) => {
                     local.note_refusal();
                     return Ok(None);

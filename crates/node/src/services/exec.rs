@@ -187,6 +187,7 @@ impl Services {
         let connection = match self.containers.exec(container, &exec.command, &exec.key).await {
             Ok(connection) => connection,
             Err(EngineError::Unknown(_)) => return Ok(None),
+            Err(EngineError::Closed(why)) => return Err(Error::NotRun(why)),
             Err(error) => return Err(Error::Failed(error.to_string())),
         };
         Ok(Some(Rest::upgrade(connection)))
@@ -266,17 +267,23 @@ impl Exec {
     }
 
     pub(super) fn to_message(&self) -> v1::ProxyCommand {
-        let Command { words, terminal } = self.command.clone();
+        let Command { words, terminal, member } = self.command.clone();
         let terminal = terminal.map(|Terminal { name, size }| v1::ProxyTerminal {
             name,
             rows: size.rows.into(),
             columns: size.columns.into(),
         });
-        v1::ProxyCommand { words, terminal, key: self.key.clone(), ..Default::default() }
+        v1::ProxyCommand {
+            words,
+            terminal,
+            member: member.unwrap_or_default(),
+            key: self.key.clone(),
+            ..Default::default()
+        }
     }
 
     pub(super) fn from_message(
-        v1::ProxyCommand { words, terminal, key, fresh_of, container, .. }: v1::ProxyCommand,
+        v1::ProxyCommand { words, terminal, key, fresh_of, container, member, .. }: v1::ProxyCommand,
     ) -> Self {
         let terminal = terminal.map(|v1::ProxyTerminal { name, rows, columns }| Terminal {
             name,
@@ -284,7 +291,8 @@ impl Exec {
         });
         let target =
             if fresh_of.is_empty() { container.parse().map_or(Target::Any, Target::Container) } else { Target::Fresh };
-        Self { command: Command { words, terminal }, key, target }
+        let member = Some(member).filter(|member| !member.is_empty());
+        Self { command: Command { words, terminal, member }, key, target }
     }
 }
 

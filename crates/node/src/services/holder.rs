@@ -92,6 +92,7 @@ impl Services {
             body_follows,
             body_bytes: body_follows.then(|| upload.lend(moved).size_hint().exact()).flatten(),
             command: offer.exec().map(Exec::to_message),
+            endpoint: offer.endpoint().map(ToString::to_string).unwrap_or_default(),
             connection: match errand {
                 Errand::Connection { client } => {
                     Some(v1::ProxyConnection { client: client.as_ref().map(ToString::to_string).unwrap_or_default() })

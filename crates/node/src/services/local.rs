@@ -36,14 +36,14 @@ impl Services {
         let moved = slot.moved();
         slot.runs_command = offer.exec().is_some();
         let head = async {
-            offer.errand.check(&local.entry)?;
+            offer.errand.check(&local.entry, offer.endpoint())?;
             if local.traffic.has_paused_servers() {
                 Box::pin(self.containers.waker.wake_servers_of(&local)).await;
             }
             match &offer.errand {
                 Errand::Request => {}
                 Errand::Command(exec) => return Box::pin(self.exec_in(container, exec)).await,
-                Errand::Connection { .. } => return Box::pin(self.connect_to(&local)).await,
+                Errand::Connection { .. } => return Box::pin(self.connect_to(&local, offer.endpoint())).await,
             }
             let Some(engine) = self.containers.engine().services() else { return Ok(None) };
             if local.requests.fetch_add(1, Ordering::Relaxed) == 1 {
@@ -60,6 +60,7 @@ impl Services {
                         local.note_refusal();
                         return Ok(None);
                     }
+                    Err(EngineError::Closed(why)) => return Err(Error::NotRun(why)),
                     Err(EngineError::Died(_)) => return Err(Error::Failed("its container ended".to_owned())),
                     Err(error) => return Err(Error::Failed(error.to_string())),
                 }

@@ -11,6 +11,7 @@ use embermesh_core::{ActionId, Input};
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_proto::v1;
 use embermesh_proto::v1::proxy_reply::Reply;
+use embermesh_types::ports::Endpoint;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{Request, StatusCode};
@@ -104,6 +105,9 @@ impl Services {
         authorize(self.keyring.as_deref(), Some(&holder.caller), &run)?;
         let (mut head, ()) = Request::builder().method(&*request.method).uri(request.target).body(())?.into_parts();
         head.headers = wire::headers(request.headers)?;
+        if !request.endpoint.is_empty() {
+            head.extensions.insert(request.endpoint.parse::<Endpoint>()?);
+        }
         let (upload, incoming) = match receiver.into_body(request.body_bytes) {
             body if request.body_follows => (Upload::streamed(body), Body::default()),
             incoming => (Upload::Whole(activation.body), incoming),

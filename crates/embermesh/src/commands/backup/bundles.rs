@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use embermesh_types::bundle::Piece;
 use embermesh_types::json::Json;
+use embermesh_types::service::Service;
 use serde::Deserialize;
 
 use super::file::{Body, Line};
@@ -52,7 +53,11 @@ pub(super) fn named_by(body: &Body) -> Vec<String> {
     struct Exec {
         bundle: Option<String>,
         image_bundle: Option<String>,
+        service: Option<Service>,
     }
     let exec = body.get("exec").and_then(Json::read::<Exec>);
-    exec.into_iter().flat_map(|exec| [exec.bundle, exec.image_bundle]).flatten().collect()
+    let Some(Exec { bundle, image_bundle, service }) = exec else { return Vec::new() };
+    let stack = service.and_then(|service| service.stack);
+    let of_stack = stack.iter().flat_map(|stack| stack.bundles()).map(|bundle| bundle.hash.clone());
+    bundle.into_iter().chain(image_bundle).chain(of_stack).collect()
 }

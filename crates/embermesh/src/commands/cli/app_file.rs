@@ -18,8 +18,9 @@ use super::pairs::{self, takes_pairs};
 pub(crate) const APP_FILE: &str = "embermesh-app.toml";
 const DEPLOY: &str = "deploy";
 /// These are about one run of the command, or have a secret's value.
-const NOT_IN_FILE: [&str; 13] = [
+const NOT_IN_FILE: [&str; 14] = [
     "allow-home",
+    "dry-run",
     "force",
     "help",
     "list",
@@ -34,7 +35,7 @@ const NOT_IN_FILE: [&str; 13] = [
     "server-key",
 ];
 /// A worker that is deployed from a server's folder takes its other settings, such as the variables.
-const NOT_FOR_WORKERS: [&str; 16] = [
+const NOT_FOR_WORKERS: [&str; 17] = [
     "always-on",
     "concurrency",
     "h2c",
@@ -44,6 +45,7 @@ const NOT_FOR_WORKERS: [&str; 16] = [
     "min-warm",
     "port",
     "public",
+    "publish",
     "ready",
     "release",
     "release-timeout",

@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use embermesh_types::ports::{self, Endpoint};
 use embermesh_types::service;
 
 use super::action::SettingsArgs;
 use super::values::{self, ActionName, OrNone};
+use crate::commands::compose::is_compose_file;
 
 const DEPLOY_EXAMPLES: &str = "\
 One container of the new revision is started while the old revision serves. If its code does not
@@ -16,6 +18,8 @@ stay as they are, as with `action update`.
 
 With --run, or with --image and --port, the action is a service: an ordinary HTTP server, which
 every agent with --ingress serves by its host name. A new service has a --concurrency of 80.
+
+A Compose file becomes a stack: one service whose members run together on one node.
 
 A folder's embermesh-app.toml may have these options, as in `memory = 512`. Inside such a folder,
 FILE|FOLDER may be left out.
@@ -26,12 +30,13 @@ Examples:
   embermesh deploy . --watch
   embermesh deploy . --exclude '*.sql' --list
   embermesh deploy ./api --run 'uvicorn app:app --port $PORT' --host api.example.org --public
-  embermesh deploy shop --image shop:3 --port 8080";
+  embermesh deploy shop --image shop:3 --port 8080
+  embermesh deploy ./gitea/compose.yml --host git.example.org --publish 2222";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = DEPLOY_EXAMPLES, mut_arg("sequence", |arg| arg.hide(true)))]
 pub(crate) struct DeployArgs {
-    /// The code, as for `action create`; or the name of a service that runs an image
+    /// The code, as for `action create`; a Compose file; or the name of a service that runs an image
     #[arg(value_name = "FILE|FOLDER")]
     pub(crate) file: String,
 
@@ -53,7 +58,7 @@ pub(crate) struct DeployArgs {
     pub(crate) watch: bool,
 
     /// Let each node pull the image by its name, instead of uploading it from your Docker
-    #[arg(long, requires = "image")]
+    #[arg(long)]
     pub(crate) no_upload: bool,
 
     /// Add the project's modules, with your pip, uv or npm. Later deployments do so too, until --install=no
@@ -65,9 +70,14 @@ pub(crate) struct DeployArgs {
     #[arg(long, conflicts_with = "image")]
     pub(crate) reinstall: bool,
 
-    /// Go on although data may be lost: without a snapshot of the volume, or dropping a database file outside it
+    /// Go on although data may be lost: without a snapshot of the volume, dropping a database file outside it, or giving a
+    /// stack's member another volume
     #[arg(long)]
     pub(crate) force: bool,
+
+    /// Only show the plan for a Compose file: members, data, ports, and what is refused. It needs no node
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 
     /// Only list the files that would be packed
     #[arg(long, conflicts_with = "watch")]
@@ -81,6 +91,36 @@ pub(crate) struct DeployArgs {
 
     #[command(flatten)]
     pub(crate) service: ServiceArgs,
+
+    #[command(flatten)]
+    pub(crate) compose: ComposeArgs,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Compose files")]
+pub(crate) struct ComposeArgs {
+    /// Also run the services of this profile. May be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(crate) profile: Vec<String>,
+
+    /// A further Compose file, as with Compose's second -f. May be repeated
+    #[arg(long, value_name = "FILE", value_parser = values::path())]
+    pub(crate) r#override: Vec<PathBuf>,
+}
+
+/// A value of `--host`.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Host {
+    pub(crate) name: String,
+    /// `None` for the main port.
+    pub(crate) at: Option<Endpoint>,
+}
+
+/// A value of `--publish`.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Publication {
+    pub(crate) port: u16,
+    pub(crate) at: Option<Endpoint>,
 }
 
 /// What is packed of a folder.
@@ -113,12 +153,20 @@ pub(crate) struct ServiceArgs {
     /// the arguments if it begins with `-`; `none` undoes that
     #[arg(long, value_name = "COMMAND")]
     pub(crate) run: Option<String>,
-    /// The port on which the server listens in its container; or `none`
-    #[arg(long, value_parser = port_or_none)]
-    pub(crate) port: Option<OrNone<u16>>,
-    /// Its host names, in place of those so far; or `none`. May be repeated
-    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = values::host_or_none)]
-    pub(crate) host: Vec<OrNone<String>>,
+    /// The port on which the server listens in its container; or `none`. Further ones get host names of their own. In a stack,
+    /// write MEMBER:PORT
+    #[arg(long, value_name = "PORT,…", value_delimiter = ',', value_parser = port_or_none)]
+    pub(crate) port: Vec<OrNone<Endpoint>>,
+
+    /// Its host names, in place of those so far; or `none`. NAME=PORT leads to a further port. May be repeated
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = host_or_none)]
+    pub(crate) host: Vec<OrNone<Host>>,
+
+    /// TCP ports that every node with an ingress opens to anybody, in place of those so far; or `none`. 2222:22 leads to its port
+    /// 22. An administrator grants them with `limits set --ports`
+    #[arg(long, value_name = "PUBLIC[:PORT],…", value_delimiter = ',', value_parser = publication_or_none)]
+    pub(crate) publish: Vec<OrNone<Publication>>,
+
     /// A path that answers 2xx once the server is ready, or with --tcp a command that then succeeds; or `none` [for a new
     /// service: / below 500]
     #[arg(long, value_name = "PATH", value_parser = text_or_none)]
@@ -178,6 +226,11 @@ pub(crate) struct ServiceArgs {
 }
 
 impl DeployArgs {
+    pub(crate) fn names_compose_file(&self) -> bool {
+        let SettingsArgs { kind, image, main, .. } = &self.settings;
+        kind.is_none() && image.is_none() && main.is_none() && is_compose_file(self.file.as_ref())
+    }
+
     /// Whether the option has its value from a settings file that describes a server.
     pub(crate) fn is_of_file(&self, option: &str) -> bool {
         self.server_key.iter().any(|key| key == option)
@@ -195,7 +248,8 @@ impl DeployArgs {
                 "host" => service.host.clear(),
                 "instances" => settings.instances = None,
                 "min-warm" => settings.min_warm = None,
-                "port" => service.port = None,
+                "port" => service.port.clear(),
+                "publish" => service.publish.clear(),
                 "public" => service.public = None,
                 "ready" => service.ready = None,
                 "release" => service.release = None,
@@ -232,9 +286,21 @@ fn sticky(text: &str) -> Result<OrNone<bool>, String> {
     }
 }
 
-fn port_or_none(text: &str) -> Result<OrNone<u16>, String> {
+fn port_or_none(text: &str) -> Result<OrNone<Endpoint>, String> {
+    values::or_none(text, str::parse)
+}
+
+fn host_or_none(text: &str) -> Result<OrNone<Host>, String> {
     values::or_none(text, |text| {
-        text.trim().parse().ok().filter(|port| *port > 0).ok_or_else(|| format!("`{text}` is no port: give 1 to 65535"))
+        let (name, at) = text.split_once('=').map_or((text, None), |(name, at)| (name, Some(at)));
+        Ok(Host { name: service::host(name)?, at: at.map(str::parse).transpose()? })
+    })
+}
+
+fn publication_or_none(text: &str) -> Result<OrNone<Publication>, String> {
+    values::or_none(text, |text| {
+        let (port, at) = text.split_once(':').map_or((text, None), |(port, at)| (port, Some(at)));
+        Ok(Publication { port: ports::number(port)?, at: at.map(str::parse).transpose()? })
     })
 }
 

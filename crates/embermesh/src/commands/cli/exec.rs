@@ -11,13 +11,14 @@ Examples:
   embermesh exec shop -- python manage.py createsuperuser
   embermesh exec shop -- sqlite3 db .dump > dump.sql
   embermesh exec shop --fresh -- ./repair
+  embermesh exec wiki/db -- psql
 
 The program gets a terminal if input and output are one. Once it has started, the exit code is its own.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ExecArgs {
-    /// The service
+    /// The service, or STACK/MEMBER
     pub(crate) name: ActionName,
 
     /// Use a new container, without the server. A server with a volume is stopped meanwhile

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
 use embermesh_core::quota::Limit;
-use embermesh_types::quantity;
+use embermesh_types::{ports, quantity};
 
 use super::values::{self, OrNone};
 
@@ -31,6 +31,10 @@ pub(crate) enum LimitsCommand {
         /// The domains in which its services may have hosts, in place of those so far
         #[arg(long, value_name = "DOMAIN,…", value_delimiter = ',', value_parser = values::host_or_none)]
         domains: Vec<OrNone<String>>,
+        /// The TCP ports that its services may publish, in place of those so far, e.g. 2222,5000-5009
+        #[arg(long, value_name = "PORT,…", value_delimiter = ',', value_parser = ports_or_none)]
+        ports: Vec<OrNone<String>>,
+
         /// A number for an agent with a policy of its own. May be repeated
         #[arg(long, value_name = "NAME=N", value_parser = custom)]
         custom: Vec<(String, OrNone<u64>)>,
@@ -43,7 +47,7 @@ pub(crate) enum LimitsCommand {
     },
     /// List the namespaces that have limits
     List,
-    /// Remove all limits of a namespace; its domains stay
+    /// Remove all limits of a namespace; its domains and ports stay
     Clear {
         /// The namespace
         #[arg(value_parser = values::namespace)]
@@ -118,6 +122,10 @@ impl FromArgMatches for Numbers {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         Self::from_arg_matches(matches).map(|given| *self = given)
     }
+}
+
+fn ports_or_none(text: &str) -> Result<OrNone<String>, String> {
+    values::or_none(text, |text| ports::range(text).map(|_| text.trim().to_owned()))
 }
 
 fn custom(text: &str) -> Result<(String, OrNone<u64>), String> {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::action::NamespaceArgs;
+use super::deploy::ComposeArgs;
+use super::values;
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum VolumeCommand {
@@ -59,17 +61,23 @@ pub(crate) enum VolumeCommand {
         file: PathBuf,
     },
 
-    /// Replace all files of a volume with those of a tar; the present files become a snapshot
+    /// Replace all files of a volume with those of a tar or a Compose project; the present files become a snapshot
     Fill {
         #[command(flatten)]
         args: ConfirmedArgs,
 
-        /// A tar, plain or compressed with gzip or zstd, or - for the standard input
+        /// A tar, plain or compressed with gzip or zstd, or - for the standard input. For a stack, also the Compose file
+        /// of a project on your Docker, which is stopped
         file: PathBuf,
 
         /// Go on even if the present files can't be kept as a snapshot
         #[arg(long)]
         force: bool,
+        /// With a Compose file: the file of variables that Compose reads in place of .env. May be repeated
+        #[arg(long, value_name = "FILE", value_parser = values::path())]
+        env_file: Vec<PathBuf>,
+        #[command(flatten)]
+        compose: ComposeArgs,
     },
 
     /// Delete the volume of a deleted service, with all its files

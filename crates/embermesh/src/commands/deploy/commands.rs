@@ -105,6 +105,9 @@ impl Deployment<'_> {
     /// `None` if FILE only names a service that runs an image.
     pub(super) fn project(&self, before: &Before) -> Option<Project> {
         let path = Path::new(&self.args.file);
+        if self.args.names_compose_file() {
+            return Project::at(std::path::absolute(path).ok()?.parent()?);
+        }
         let is_service = before.exec["service"].is_object() || self.args.service != ServiceArgs::default();
         let is_name = is_service
             && runs_image(self.args, self.args.service.run.as_deref(), &before.exec)

@@ -6,12 +6,15 @@
 mod saved;
 
 use std::collections::BTreeSet;
-use std::fs::File;
+
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use embermesh_types::bundle::BundleRef;
 use embermesh_types::image::{Support, arch_of, architecture_of};
+use embermesh_types::ports;
+use embermesh_types::stack::Upload;
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -19,7 +22,8 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::commands::CommandError;
-use crate::commands::bundle::Bundle;
+use crate::commands::bundle::{Bundle, Download, large_file};
+use crate::commands::cache::Slot;
 use crate::commands::client::Client;
 use crate::commands::folder::apart;
 use crate::commands::output::{Output, visible};
@@ -27,11 +31,25 @@ use crate::commands::output::{Output, visible};
 const QUERY: Duration = Duration::from_secs(60);
 /// For a pull or a save.
 const TRANSFER: Duration = Duration::from_hours(2);
+const RECENT_SLOT: &str = "uploaded images";
+const MOST_RECENT: usize = 500;
 /// The members of an `exec` that fix its image.
 const FIELDS: [&str; 3] = ["image_bundle", "image_id", "image_arch"];
 
-/// The values of [`FIELDS`].
-pub(super) struct Uploaded([String; 3]);
+pub(super) struct Uploaded {
+    pub(super) upload: Upload,
+    /// The lowest TCP port of its `EXPOSE`.
+    pub(super) port: Option<u16>,
+}
+
+/// How an image is taken.
+#[derive(Default)]
+pub(super) struct Terms<'a> {
+    /// An image that this machine has is not pulled again, as with Compose.
+    pub(super) keeps_local: bool,
+    /// Earlier ones, which the namespace may still have.
+    pub(super) uploads: &'a [Upload],
+}
 
 /// What `docker image inspect` says.
 #[derive(Default, Deserialize)]
@@ -41,6 +59,7 @@ struct Local {
     architecture: String,
     repo_digests: Option<Vec<String>>,
     metadata: Value,
+    config: Value,
     /// The option that chooses another variant than Docker would.
     #[serde(skip)]
     variant: Option<String>,
@@ -51,13 +70,21 @@ pub(super) async fn upload(
     client: &Client,
     namespace: &str,
     name: &str,
+    terms: Terms<'_>,
     output: &mut Output<'_>,
 ) -> Result<Option<Uploaded>, CommandError> {
     let Support { archs } = client.get("/mesh/v1/image-support").await?.parse()?;
-    let local = match Local::obtain(name, &archs, output).await {
+    let local = match Local::obtain(name, &archs, terms.keeps_local, output).await {
         Ok(local) => local,
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
     };
+    let exposed = local.config["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
+    let port = exposed.filter_map(|port| ports::number(port.trim_suffix("/tcp")).ok()).min();
+    if let Some(upload) = terms.uploads.iter().find(|it| it.source_id == local.id && archs.contains(&it.arch))
+        && (Download { client, namespace }).manifest(&upload.bundle.hash).await.is_ok()
+    {
+        return Ok(Some(Uploaded { upload: upload.clone(), port }));
+    }
     output.remark(&format!("note: taking `{name}` ({:.19}) from your Docker", local.id));
     let (bundle, id, architecture) = match local.save().await {
         Ok(saved) => saved,
@@ -75,8 +102,22 @@ pub(super) async fn upload(
         {
             Ok(by_name(name, &error.to_string(), output))
         }
-        hash => Ok(Some(Uploaded([hash?, id, arch_of(&architecture).to_owned()]))),
+        hash => {
+            let (bundle, arch) = (BundleRef { hash: hash?, bytes: 0 }, arch_of(&architecture).to_owned());
+            Ok(Some(Uploaded { upload: Upload { bundle, id, arch, source_id: local.id }, port }))
+        }
     }
+}
+
+/// Those of this user's last stacks, the newest first. Many stacks share an image, and saving one takes long.
+pub(super) fn recent_uploads() -> Vec<Upload> {
+    Slot::take(RECENT_SLOT).ok().and_then(|slot| slot.record()).unwrap_or_default()
+}
+
+pub(super) fn note_uploads<'a>(uploads: impl Iterator<Item = &'a Upload>) {
+    let (mut all, mut seen) = (Vec::from_iter(uploads.cloned().chain(recent_uploads())), BTreeSet::new());
+    all.retain(|upload| seen.len() < MOST_RECENT && seen.insert(upload.bundle.hash.clone()));
+    Slot::take(RECENT_SLOT).iter().for_each(|slot| slot.keep(&all));
 }
 
 /// Gives `exec` the upload of the `exec` in `from`, or none if that has none.
@@ -92,19 +133,25 @@ pub(in crate::commands) fn copy_upload(from: &Value, exec: &mut Value) {
 
 impl Uploaded {
     pub(super) fn add_to(&self, exec: &mut Value) {
-        FIELDS.iter().zip(&self.0).for_each(|(field, value)| exec[field] = value.as_str().into());
+        let Upload { bundle, id, arch, .. } = &self.upload;
+        FIELDS.iter().zip([&bundle.hash, id, arch]).for_each(|(field, value)| exec[field] = value.as_str().into());
     }
 }
 
 impl Local {
     /// Finds or pulls the image, for one of these processors.
-    async fn obtain(name: &str, archs: &BTreeSet<String>, output: &mut Output<'_>) -> io::Result<Self> {
+    async fn obtain(
+        name: &str,
+        archs: &BTreeSet<String>,
+        keeps_local: bool,
+        output: &mut Output<'_>,
+    ) -> io::Result<Self> {
         let arch = archs.get(std::env::consts::ARCH).or(archs.first());
         let arch = arch.ok_or_else(|| io::Error::other("no live node runs Docker"))?;
         let platform = platform_option(arch);
         docker(&["version"], Stdio::null(), QUERY).await?;
         let local = match Self::inspect(name, None).await {
-            Ok(local) if name.contains('@') || !local.was_pulled() => local,
+            Ok(local) if keeps_local || name.contains('@') || !local.was_pulled() => local,
             present => {
                 output.remark(&format!("note: pulling `{name}` with your Docker"));
                 match (docker(&["pull", &platform, "--", name], Stdio::null(), TRANSFER).await, present) {
@@ -177,14 +224,6 @@ fn by_name(name: &str, why: &str, output: &mut Output<'_>) -> Option<Uploaded> {
         visible(why)
     ));
     None
-}
-
-/// /tmp is often in memory.
-fn large_file() -> io::Result<File> {
-    match std::env::var_os("TMPDIR") {
-        Some(_) => tempfile::tempfile(),
-        None => tempfile::tempfile_in("/var/tmp").or_else(|_| tempfile::tempfile()),
-    }
 }
 
 async fn docker(args: &[&str], stdout: Stdio, patience: Duration) -> io::Result<Vec<u8>> {

@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 use embermesh_host::names::home_dir;
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::DEPLOYED_FROM;
+use embermesh_types::ports::Endpoint;
 use serde::{Deserialize, Serialize};
 
 use super::procfile::{WEB, WORKER};
@@ -29,6 +30,9 @@ pub(super) struct Origin {
     /// The commands that are lines of the Procfile. Nodes run these by bash, as Heroku does.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) for_bash: Vec<String>,
+    /// The values of `--port` for a stack. Otherwise its Compose file decides.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ports: Vec<Endpoint>,
 }
 
 /// The marks by which a project is known again. A stored annotation may have only the name.

@@ -26,6 +26,13 @@ impl Reach {
             && let Some(node) = address_of(client).await
         {
             reach.replace_local_urls(ingress, node, deployed.private);
+            let ip = if ingress.ip().is_unspecified() { node } else { ingress.ip() };
+            reach.lines.extend(
+                deployed
+                    .published
+                    .iter()
+                    .map(|(port, at)| format!("tcp://{} leads to {at}", SocketAddr::new(ip, *port))),
+            );
         }
         let (namespace, name) = deployed.action.split_once('/').unwrap_or_default();
         if let Some(address) = &deployed.internal_addr {

@@ -1,4 +1,4 @@
-//! Shows the output of a release command while its deployment is under way.
+//! Shows the output of a release command, or what a stack's start says, while the deployment is under way.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use embermesh_engine::service::NOT_READY;
 use embermesh_types::mesh_api::ServiceLog;
 use embermesh_types::service::RELEASE_PREFIX;
+use embermesh_types::stack::WARNING;
 use tokio::time::sleep;
 
 use crate::commands::cli::values::ActionName;
@@ -37,7 +38,8 @@ pub(super) async fn with_output<T>(
         };
         if let Some(log) = log {
             let lines = log.lines.iter().map(|line| &line.text);
-            let shown = lines.filter(|text| text.starts_with(RELEASE_PREFIX) || text.starts_with(NOT_READY));
+            let shown =
+                lines.filter(|text| [RELEASE_PREFIX, NOT_READY, WARNING].iter().any(|start| text.starts_with(start)));
             shown.for_each(|text| output.remark(&visible(text)));
             next = log.next;
         }

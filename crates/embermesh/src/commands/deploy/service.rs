@@ -9,6 +9,7 @@ use embermesh_types::variables::names_volume;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::ports::Ports;
 use crate::commands::action::Change;
 use crate::commands::cli::deploy::{DeployArgs, ServiceArgs};
 use crate::commands::{CommandError, code};
@@ -41,9 +42,22 @@ pub(super) fn wanted(args: &DeployArgs, given: ServiceArgs, before: &Value) -> R
     }
     let old = old.unwrap_or_default();
     let (run, image_run) = match runs_image(args, given.run.as_deref(), before) {
-        true => (None, given.run.or(old.image_run).filter(|run| run != "none")),
-        false => (given.run.or(old.run), None),
+        true => (None, given.run.clone().or(old.image_run.clone()).filter(|run| run != "none")),
+        false => (given.run.clone().or(old.run.clone()), None),
     };
+    let mut service = Service { run, image_run, ..with_options(&given, &old)? };
+    let mut ports = Ports { service: &mut service, offers: &[] };
+    if !given.port.is_empty() {
+        ports.set(&Vec::from_iter(given.port.iter().flatten().cloned())).map_err(invalid)?;
+    }
+    ports.expose(&given, &old).map_err(invalid)?;
+    service.check().map_err(invalid)?;
+    Ok(Some(service))
+}
+
+/// All options but those for the commands and the ports.
+pub(super) fn with_options(given: &ServiceArgs, old: &Service) -> Result<Service, CommandError> {
+    let (given, old) = (given.clone(), old.clone());
     let mut volume = old.volume;
     if let Some(paths) = given.volume {
         volume.get_or_insert_default().paths = paths;
@@ -57,26 +71,25 @@ pub(super) fn wanted(args: &DeployArgs, given: ServiceArgs, before: &Value) -> R
         volume.as_mut().ok_or_else(without)?.accepted_loss_ms = Some(loss_ms).filter(|ms| *ms > 0);
     }
     let release = given.release.unwrap_or(old.release);
-    let service = Service {
+    Ok(Service {
         tcp: given.tcp.unwrap_or(old.tcp),
         worker: given.worker.unwrap_or(old.worker),
         always_on: given.always_on.unwrap_or(old.always_on),
         release_timeout_ms: given.release_timeout.or(old.release_timeout_ms.filter(|_| release.is_some())),
         release,
         volume,
-        run,
-        image_run,
-        port: given.port.unwrap_or(old.port),
-        hosts: if given.host.is_empty() { old.hosts } else { given.host.into_iter().flatten().collect() },
         public: given.public.unwrap_or(old.public),
         ready: given.ready.unwrap_or(old.ready),
         health: given.health.unwrap_or(old.health),
         h2c: given.h2c.unwrap_or(old.h2c),
         no_pause: given.no_pause.unwrap_or(old.no_pause),
         sticky: given.sticky.unwrap_or(old.sticky),
-    };
-    service.check().map_err(|why| CommandError::Usage(format!("the service is not valid: {why}")))?;
-    Ok(Some(service))
+        ..old
+    })
+}
+
+pub(super) fn invalid(why: String) -> CommandError {
+    CommandError::Usage(format!("the service is not valid: {why}"))
 }
 
 /// Refuses new variables that lead into a volume which the service lacks. It would write there, and lose those files.
@@ -97,7 +110,8 @@ pub(super) fn check_variables(args: &DeployArgs, service: &Service, change: &Cha
 /// Whether an image is given, or the service keeps its own. With code, a command makes it run that code instead.
 pub(super) fn runs_image(DeployArgs { file, settings, .. }: &DeployArgs, run: Option<&str>, before: &Value) -> bool {
     let is_for_image = |run: &str| run == "none" || run.starts_with('-');
-    let has_image = before["image"].is_string() && before["service"].is_object();
+    let has_image =
+        before["image"].is_string() && before["service"].is_object() || before["service"]["stack"].is_object();
     settings.image.is_some() || has_image && (run.is_none_or(is_for_image) || !Path::new(file).exists())
 }
 

@@ -24,7 +24,7 @@ fn has_dotfiles(home: &Path) -> bool {
 }
 
 /// Whether it is a file of contexts, or the data folder of a secured node.
-pub(super) fn has_mesh_keys(path: &Path, about: &Metadata) -> bool {
+pub(in crate::commands) fn has_mesh_keys(path: &Path, about: &Metadata) -> bool {
     static CONTEXTS: LazyLock<Option<Metadata>> = LazyLock::new(|| standard_path()?.metadata().ok());
     if about.is_dir() {
         return path.join("agent.lock").exists() && is_secured(path);

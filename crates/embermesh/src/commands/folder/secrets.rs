@@ -83,7 +83,7 @@ impl Listing {
 }
 
 /// Judges by the name alone.
-pub(super) fn is_login(name: &str, is_folder: bool) -> bool {
+pub(in crate::commands) fn is_login(name: &str, is_folder: bool) -> bool {
     static FILES: LazyLock<Gitignore> = LazyLock::new(|| any_of(LOGINS));
     static FOLDERS: LazyLock<Gitignore> = LazyLock::new(|| any_of(LOGIN_FOLDERS));
     let name = name.to_lowercase();
@@ -97,21 +97,31 @@ pub(super) fn is_among_logins(real: &Path) -> bool {
 }
 
 fn is_secret(entry: &Entry, beside_code: &HashSet<String>) -> bool {
-    static NAMES: LazyLock<Gitignore> = LazyLock::new(|| any_of(KEYS));
     match entry.form {
-        Form::Link { .. } => return false,
-        Form::Folder => return is_login(&entry.name, true),
-        Form::File { .. } if is_login(&entry.name, false) => return true,
-        Form::File { .. } if is_part_of_module(&entry.name, beside_code) => return false,
-        Form::File { .. } => {}
+        Form::Link { .. } => false,
+        Form::Folder => is_login(&entry.name, true),
+        Form::File { .. } => is_secret_file(&entry.name, &entry.path(), entry.bytes, beside_code),
     }
-    let text =
-        if READ_BYTES.contains(&entry.bytes) { text::read(&entry.path()).unwrap_or_default() } else { String::new() };
+}
+
+/// For a file outside a listing.
+pub(in crate::commands) fn holds_secret(path: &Path, bytes: u64) -> bool {
+    is_secret_file(path.to_string_lossy().trim_start_matches('/'), path, bytes, &HashSet::new())
+}
+
+fn is_secret_file(name: &str, path: &Path, bytes: u64, beside_code: &HashSet<String>) -> bool {
+    static NAMES: LazyLock<Gitignore> = LazyLock::new(|| any_of(KEYS));
+    if is_login(name, false) {
+        return true;
+    } else if is_part_of_module(name, beside_code) {
+        return false;
+    }
+    let text = if READ_BYTES.contains(&bytes) { text::read(path).unwrap_or_default() } else { String::new() };
     let is_public =
         ["-----BEGIN PUBLIC KEY", "-----BEGIN RSA PUBLIC KEY", "-----BEGIN PGP PUBLIC KEY", "-----BEGIN CERT"]
             .iter()
             .any(|start| text.starts_with(start));
-    has_private_key(&text) || NAMES.matched(entry.name.to_lowercase(), false).is_ignore() && !is_public
+    has_private_key(&text) || NAMES.matched(name.to_lowercase(), false).is_ignore() && !is_public
 }
 
 /// A program that reads keys has their first line too, but no base64 after it.

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use embermesh_host::data_dir::DurableFile;
 use embermesh_store::volumes::{Packs, TarWriter};
+use embermesh_types::stack::Stack;
 use embermesh_types::volume::{MAX_PART_BYTES, State, Volume, VolumeView};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
@@ -15,8 +16,10 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::{PATIENCE, begin, begin_with, confirm, describe_files, find, path_of, pieces, post, service_of, snapshots};
+
 use crate::commands::cli::volume::{ConfirmedArgs, VolumeArgs};
 use crate::commands::client::Client;
+use crate::commands::compose::Project;
 use crate::commands::output::{Output, human_bytes, stdio};
 use crate::commands::{CommandError, Exit};
 
@@ -54,7 +57,7 @@ pub(super) async fn save(
 pub(super) async fn fill(
     client: &Client,
     args: ConfirmedArgs,
-    file: &Path,
+    (file, project): (&Path, Option<Project>),
     force: bool,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
@@ -72,7 +75,9 @@ pub(super) async fn fill(
         _ => format!("this replaces {}", describe_files(&volume)),
     };
     // Otherwise the node says that the copy is to be recovered.
-    if volume.state != State::Away || volume.copy.is_none() {
+    if let Some(project) = project {
+        tar = Box::new(Box::pin(read_project(client, &volume, &project, (&warning, args.yes), output)).await?);
+    } else if volume.state != State::Away || volume.copy.is_none() {
         confirm(&warning, args.yes, output)?;
     }
     let path = begin_with(client, &path_of(&volume), "fill", if force { "?force=true" } else { "" }).await?;
@@ -89,6 +94,23 @@ pub(super) async fn fill(
     let fill = async { post(client, &path, json!({})).await.map(drop) };
     snapshots::with_undo(client, Some(&volume).filter(|it| it.state == State::Present), fill, output).await?;
     report(&format!("filled the volume of {} from {}", volume.service, file.display()), offset, output)
+}
+
+/// The data of the Compose project, for the places that the deployed stack mounts. The user is asked before it is stopped.
+async fn read_project(
+    client: &Client,
+    volume: &VolumeView,
+    project: &Project,
+    (warning, yes): (&str, bool),
+    output: &mut Output<'_>,
+) -> Result<File, CommandError> {
+    let mut service = service_of(client, &volume.namespace, &volume.service).await?;
+    let stack: Stack = serde_json::from_value(service["exec"]["service"]["stack"].take())
+        .map_err(|_| CommandError::Usage(format!("{} is no stack: deploy the Compose file first", volume.service)))?;
+    let data = project.find_data(&stack).await?;
+    confirm(&format!("{warning}. First it stops {}, which keep their data", data.containers.join(", ")), yes, output)?;
+    output.remark("note: stopping the Compose project; `docker compose start` runs it again");
+    project.stop_and_read(data).await
 }
 
 /// That which the service names, though no live node has a folder of it.

@@ -9,14 +9,15 @@ use embermesh_core::ContainerId;
 use tokio::net::{TcpSocket, UnixListener};
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::freezer_state::Freezer;
 use super::lines::read_lines;
+use super::stack::Stack;
 use super::start::{PORT, own_address};
 use super::{Container, Pausing};
 use crate::docker::adoption::Leftover;
 use crate::docker::engine::Shared;
+use crate::docker::freezer::Freezer;
 use crate::docker::meter::Meter;
-use crate::docker::{DockerEngineConfig, spec};
+use crate::docker::spec;
 use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
 use crate::http::{Address, Client, Connecting};
 use crate::network::siblings::{self, Listener};
@@ -28,7 +29,7 @@ impl Container {
         spec: &ContainerSpec,
         leftover: &Leftover,
         folder: Folder,
-        config: &DockerEngineConfig,
+        engine: &Shared,
     ) -> Self {
         let container = Self {
             label: leftover.label.as_str().into(),
@@ -36,7 +37,8 @@ impl Container {
             pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.found.paused))),
             wants_pause: AtomicBool::new(leftover.found.paused),
             adoption_pending: AtomicBool::new(leftover.found.paused && spec.service.is_none()),
-            ..Self::new(spec, folder, config)
+            stack: leftover.stack.clone().and_then(|cgroup| Stack::of(spec, || cgroup)),
+            ..Self::new(spec, folder, engine)
         };
         if let Some(held) = leftover.held {
             container.account.charge(held);
@@ -57,10 +59,16 @@ impl Container {
         }
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.follow_lease(engine, id)?;
-        self.find_meter(engine, id).await;
-        self.connect(engine, id, spec).await?;
         let paused = leftover.found.paused;
-        if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
+        match &self.stack {
+            Some(stack) => self.find_anchor(engine, stack, id).await?,
+            None => self.find_meter(engine, id).await,
+        }
+        self.connect(engine, id, spec).await?;
+        if paused
+            && self.stack.is_none()
+            && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed())
+        {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
         }
@@ -74,7 +82,7 @@ impl Container {
             }
         }
         if let Some(Ok(brake)) = self.meter.get().map(Meter::brake) {
-            let released = brake.release(paused);
+            let released = if paused && self.stack.is_some() { brake.end_throttling() } else { brake.release(paused) };
             released.map_err(|error| EngineError::Refused(format!("its allowance could not be lifted: {error}")))?;
         }
         if self.server.is_some() {

@@ -48,7 +48,9 @@ impl Container {
         engine: Arc<Shared>,
         command: &Command,
     ) -> Result<Box<dyn Stream>, EngineError> {
-        let id = self.ready_id()?.to_owned();
+        let member = self.stack.as_ref().map(|stack| command.member.as_deref().unwrap_or(&stack.model.front));
+        let id = self.programs()?.into_iter().find(|(name, _)| *name == member).map(|(_, id)| id.to_owned());
+        let id = id.ok_or_else(|| EngineError::Refused("its stack has no such member now".to_owned()))?;
         let (near, far) = tokio::io::duplex(2 * MOST_FRAME_BYTES);
         // In a task, so that a program is never started without somebody to end it.
         tokio::spawn(self.attend(engine, id, command.clone(), far));
@@ -115,7 +117,9 @@ impl Container {
         let attach = docker.attach_container(&container, Some(streams.detach_keys(DETACH_KEYS).build()));
         let attached = engine.api.within(QUERY_TIMEOUT, attach).await?;
         engine.api.start(&container).await?;
-        self.find_meter(engine, &container).await;
+        if self.stack.is_none() {
+            self.find_meter(engine, &container).await;
+        }
         Ok((process, attached))
     }
 }

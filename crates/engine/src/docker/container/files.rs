@@ -17,14 +17,19 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 impl Container {
     pub(in crate::docker) async fn footprint(self: Arc<Self>, engine: &Shared) -> Option<Footprint> {
-        let id = self.ready_id().ok()?;
+        let programs = self.programs().ok()?;
         let (disk, folders, layer_bytes) = if self.custom_image {
             let docker = engine.api.docker();
-            let inspected = docker.inspect_container(id, Some(InspectContainerOptions { size: true }));
-            let inspected = timeout(PATIENCE, inspected).await.ok()?.ok()?;
-            // Only Docker's own volumes have a name.
-            let volumes = inspected.mounts.into_iter().flatten().filter_map(|mount| mount.name.and(mount.source));
-            (engine.layers_disk.clone(), volumes.map(PathBuf::from).collect(), inspected.size_rw.unwrap_or(0))
+            let (mut volumes, mut layer_bytes) = (Vec::new(), 0);
+            for (_, id) in programs {
+                let inspected = docker.inspect_container(id, Some(InspectContainerOptions { size: true }));
+                let inspected = timeout(PATIENCE, inspected).await.ok()?.ok()?;
+                // Only Docker's own volumes have a name.
+                let sources = inspected.mounts.into_iter().flatten().filter_map(|mount| mount.name.and(mount.source));
+                volumes.extend(sources.map(PathBuf::from));
+                layer_bytes += inspected.size_rw.unwrap_or(0);
+            }
+            (engine.layers_disk.clone(), volumes, layer_bytes)
         } else {
             (self.folder.path().to_owned(), vec![self.folder.path().to_owned()], 0)
         };

@@ -35,13 +35,14 @@ impl Container {
         self.warn_of(self.allowance.lift());
     }
 
-    /// Awaits Docker's pause or resume. With cgroup v2 that uses the same freezer as a stall, so they take turns.
+    /// Awaits Docker's pause or resume. With cgroup v2, and for a stack, that uses the same freezer as a stall, so they take turns.
     pub(super) async fn beside_stalls(
         &self,
         pause: bool,
         change: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
-        let takes_turns = self.meter.get().is_some_and(|meter| meter.memory.version == Version::V2);
+        let takes_turns =
+            self.stack.is_some() || self.meter.get().is_some_and(|meter| meter.memory.version == Version::V2);
         let watch_again = || self.warn_of(self.allowance.resume(|| Ok(())));
         match (takes_turns, pause) {
             (true, true) => self.warn_of(self.allowance.pause_thawed()),

@@ -20,7 +20,7 @@ use crate::output_rate::Wait;
 /// Delay before reattaching after the connection broke.
 const ATTACH_AGAIN: Duration = Duration::from_secs(1);
 
-type Output = Pin<Box<dyn futures::Stream<Item = Result<LogOutput, Error>> + Send>>;
+pub(super) type Output = Pin<Box<dyn futures::Stream<Item = Result<LogOutput, Error>> + Send>>;
 
 /// Forwards the container's output until it exits, and reattaches if the connection breaks. Output written in between
 /// is missing from records, but is in the engine's own log.
@@ -43,7 +43,7 @@ pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Outp
     }
 }
 
-async fn read_output(lines: Arc<LastLines>, custom_image: bool, mut output: Output) {
+pub(super) async fn read_output(lines: Arc<LastLines>, custom_image: bool, mut output: Output) {
     let mut streams =
         [Stream::Stdout, Stream::Stderr].map(|stream| (lines.new_rate(), Lines::new(stream, custom_image)));
     loop {

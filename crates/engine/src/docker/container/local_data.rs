@@ -17,10 +17,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Container;
-use super::volume::{RealPaths, bind, create_unstarted, follow_links};
+use super::volume::{RealPaths, create_unstarted, follow_links};
 use crate::EngineError;
 use crate::docker::api::Failure;
 use crate::docker::engine::Shared;
+use crate::docker::spec::{self, Access};
 use crate::local_data::{self, MOST_NAMED, Tree, is_named_as_data, is_scratch, may_be_missed};
 use crate::service::VolumeSpec;
 
@@ -34,21 +35,13 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 impl Container {
     /// Any file in a `VOLUME` that the service's volume does not keep counts too, since the image says that it is data.
     pub(in crate::docker) async fn databases(&self, engine: &Shared) -> Result<Vec<PathBuf>, EngineError> {
-        let id = self.ready_id()?;
-        let inspected = match engine.api.inspect(id).await {
-            Err(Failure::Missing(text)) => return Err(EngineError::Died(text)),
-            inspected => inspected?,
-        };
-        let search = move || {
-            let in_layer = writable_layer(&inspected).and_then(|top| Tree::new(top, "/").databases().ok());
-            (in_layer, in_anonymous_volumes(inspected))
-        };
-        let (in_layer, in_volumes) = spawn_blocking(search).await.map_err(|_| EngineError::shutting_down())?;
-        let in_layer = match in_layer {
-            Some(found) => found,
-            None => changed_databases(engine, id).await?,
-        };
-        Ok([in_volumes, in_layer].concat())
+        let mut all = Vec::new();
+        for (member, id) in self.programs()? {
+            let named =
+                |path: PathBuf| member.map(|member| format!("{member}:{}", path.display()).into()).unwrap_or(path);
+            all.extend(databases_in(engine, id).await?.into_iter().map(named));
+        }
+        Ok(all)
     }
 
     /// For a one-off container, whose command is the only program that has run in it.
@@ -95,6 +88,23 @@ impl Container {
         outcome.await.map_err(|_| EngineError::Indeterminate("the copy has broken off".to_owned()))??;
         Ok(host_name)
     }
+}
+
+async fn databases_in(engine: &Shared, id: &str) -> Result<Vec<PathBuf>, EngineError> {
+    let inspected = match engine.api.inspect(id).await {
+        Err(Failure::Missing(text)) => return Err(EngineError::Died(text)),
+        inspected => inspected?,
+    };
+    let search = move || {
+        let in_layer = writable_layer(&inspected).and_then(|top| Tree::new(top, "/").databases().ok());
+        (in_layer, in_anonymous_volumes(inspected))
+    };
+    let (in_layer, in_volumes) = spawn_blocking(search).await.map_err(|_| EngineError::shutting_down())?;
+    let in_layer = match in_layer {
+        Some(found) => found,
+        None => changed_databases(engine, id).await?,
+    };
+    Ok([in_volumes, in_layer].concat())
 }
 
 /// Docker names the folder of its own storage drivers. With the containerd image store, only the container's mounts do.
@@ -154,7 +164,7 @@ async fn copy_folders(
         let replacement = replacement.map_err(io::Error::other).flatten().map_err(on_disk)?;
         let real_path = &real_paths[Path::new(path)];
         let mut host = HostConfig::default();
-        bind(&engine, &mut host, &replacement, &real_path.to_string_lossy());
+        spec::bind(engine.flavour, &mut host, &replacement, &real_path.to_string_lossy(), Access::Writable);
         // Docker unpacks the files itself, so they keep their owners whoever runs the agent.
         let receiver = create_unstarted(&engine, &volume.id, image.clone(), host).await?;
         let copied = timeout(COPY_TIMEOUT, copy_folder(&engine, &id, &receiver, real_path)).await;

@@ -10,11 +10,11 @@ use bollard::models::ContainerState;
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 
-use super::freezer_state::Freezer;
 use super::{Container, failed};
 use crate::EngineError;
 use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
+use crate::docker::freezer::Freezer;
 use crate::memory::Held;
 use crate::service::Work;
 use crate::service::timeouts;
@@ -186,19 +186,20 @@ impl Container {
         let Some(lease) = self.lease.clone() else { return Ok(()) };
         let holder = engine.holder.get().cloned().unwrap_or_default();
         let refused = |error| EngineError::Refused(format!("its keeper gets no lease: {error}"));
-        holder.share_lease(id, Some(&lease)).map_err(refused)?;
-        let (container, engine, id) = (self.clone(), engine.clone(), id.to_owned());
+        let names = self.stack.as_ref().map_or_else(|| id.to_owned(), |stack| format!("{id} {}", stack.cgroup.0));
+        holder.share_lease(&names, Some(&lease)).map_err(refused)?;
+        let (container, engine) = (self.clone(), engine.clone());
         tokio::spawn(async move {
             container.gone.run_until_cancelled(lease.on_each_turn(|| reconcile_pause(&engine, &container))).await;
-            // One that is left to the next agent keeps its lease.
-            if container.removal.is_cancelled() || container.has_ended() {
-                holder.share_lease(&id, None).ok();
+            // One that is left to the next agent keeps its lease. So does a stack, whose members run until its removal.
+            if container.stack.is_none() && (container.removal.is_cancelled() || container.has_ended()) {
+                holder.share_lease(&names, None).ok();
             }
         });
         Ok(())
     }
 
-    fn lacks_lease(&self) -> bool {
+    pub(super) fn lacks_lease(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| !lease.is_valid())
     }
 
@@ -216,6 +217,9 @@ impl Container {
     }
 
     async fn ask_engine(&self, api: &Api, id: &str, pause: bool) -> Result<(), Failure> {
+        if let Some(freezer) = self.freezer_of_stack() {
+            return freezer.set(pause).await;
+        }
         match if pause { api.pause(id).await } else { api.unpause(id).await } {
             // Usually the container is already in the requested state.
             Err(Failure::Conflict(text)) | Err(Failure::Refused(text)) => {
@@ -225,6 +229,15 @@ impl Container {
             }
             outcome => outcome,
         }
+    }
+
+    pub(super) fn freezer_of_stack(&self) -> Option<&Freezer> {
+        self.stack.as_ref().and(self.freezer.get())
+    }
+
+    /// Docker does not know of a stack's pause.
+    pub(in super::super) fn is_paused(&self, by_docker: bool) -> bool {
+        self.freezer_of_stack().map_or(by_docker, |freezer| freezer.is_frozen() && !self.account.used.is_stalled())
     }
 
     /// Whether the state that the engine reported is the requested one, as it usually is. Inspecting the container
@@ -267,8 +280,9 @@ pub(in super::super) async fn reconcile_pause(engine: &Arc<Shared>, container: &
         return container.exited(engine, state.exit_code);
     }
     let pause = pausing.wanted || container.lacks_lease();
-    if state.paused == Some(pause) || container.removal.is_cancelled() {
-        pausing.known = state.paused;
+    let paused = state.paused.map(|by_docker| container.is_paused(by_docker));
+    if paused == Some(pause) || container.removal.is_cancelled() {
+        pausing.known = paused;
         return container.check_charge(engine);
     }
     // The mismatch is this agent's own after a deferred pause or a call with an unknown outcome, or else its keeper's.

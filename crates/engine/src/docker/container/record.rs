@@ -8,7 +8,7 @@ use bollard::query_parameters::LogsOptionsBuilder;
 use embermesh_core::ContainerId;
 use serde::{Deserialize, Serialize};
 
-use super::lines::read_lines;
+use super::lines::{Output, read_lines};
 use super::outbound::no_network;
 use super::terms::Terms;
 use super::{Container, exec};
@@ -84,17 +84,24 @@ impl Container {
         if !Terms::parse(&record.terms).is_some_and(|stored| stored.fit(&self.terms)) {
             return Err(refused("settings that it was started with have changed, such as its network's rules"));
         }
-        if self.warden_id.get().is_none() {
+        let resume = |docker_id: &str| -> Output {
+            tokio::spawn(end_commands(engine.clone(), docker_id.to_owned(), record.id.clone()));
+            let since =
+                (leftover.alone_since_ms.unwrap_or(0).saturating_sub(OVERLAP_MS) / 1000).try_into().unwrap_or(0);
+            let logs = LogsOptionsBuilder::new().follow(true).stdout(true).stderr(true);
+            Box::pin(engine.api.docker().logs(docker_id, Some(logs.since(since).tail(MOST_MISSED_LINES).build())))
+        };
+        if let Some(stack) = &self.stack {
+            self.take_over_members(engine, stack, spec, resume).await?;
+            server.adopt(record.server, None);
+        } else if self.warden_id.get().is_some() {
+            let awaits_warden = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
+            server
+                .adopt(record.server, Some(self.open_door(awaits_warden, record.server.port(), spec, service).await?));
+            tokio::spawn(read_lines(engine.api.clone(), self.clone(), resume(&leftover.docker_id)));
+        } else {
             return Err(refused("its network has ended"));
         }
-        let awaits_warden = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
-        server.adopt(record.server, Some(self.open_door(awaits_warden, record.server.port(), spec, service).await?));
-        let since = (leftover.alone_since_ms.unwrap_or(0).saturating_sub(OVERLAP_MS) / 1000).try_into().unwrap_or(0);
-        let logs = LogsOptionsBuilder::new().follow(true).stdout(true).stderr(true);
-        let logs = logs.since(since).tail(MOST_MISSED_LINES).build();
-        let output = Box::pin(engine.api.docker().logs(&leftover.docker_id, Some(logs)));
-        tokio::spawn(read_lines(engine.api.clone(), self.clone(), output));
-        tokio::spawn(end_commands(engine.clone(), leftover.docker_id.clone(), record.id));
         self.leave_record(record.terms, record.epochs).await;
         Ok(())
     }

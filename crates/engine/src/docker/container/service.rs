@@ -1,11 +1,13 @@
 //! A service's container. It joins the network of a second, small container, which runs its [`warden`].
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ContainerCreateBody;
+use bollard::models::{ContainerCreateBody, ImageConfig};
 use bollard::query_parameters::KillContainerOptionsBuilder;
+use embermesh_types::image::CAPABILITIES;
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -27,22 +29,6 @@ use crate::service::{BUSY_VARIABLE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_V
 use crate::{ContainerSpec, EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
-/// Docker's usual ones, except two. `NET_RAW` would send packets past the warden's firewall, and `MKNOD` would put devices on
-/// the host's disk, in a volume.
-const CAPABILITIES: [&str; 12] = [
-    "AUDIT_WRITE",
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "NET_BIND_SERVICE",
-    "SETFCAP",
-    "SETGID",
-    "SETPCAP",
-    "SETUID",
-    "SYS_CHROOT",
-];
 
 impl Container {
     /// Starts the warden, and turns the create request of a custom image into that of a service.
@@ -84,17 +70,9 @@ impl Container {
             command => body.entrypoint = command,
         }
 
-        let mut env = BTreeMap::from(USUAL_ENV);
-        env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
-        env.extend(service.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        env.remove("PORT");
-        env.extend(service.volume.iter().filter_map(|volume| Some((VOLUME_VARIABLE, volume.paths.first()?.as_str()))));
-        let busy_socket = format!("{}/{BUSY_SOCKET}", spec::SOCKET_FOLDER);
-        env.insert(BUSY_VARIABLE, &busy_socket);
-        let siblings_url = format!("http://{siblings_address}");
-        env.insert(siblings::VARIABLE, &siblings_url);
-        body.env =
-            Some(env.iter().map(|(name, value)| format!("{name}={value}")).chain([format!("PORT={port}")]).collect());
+        let port = port.to_string();
+        let volume = service.volume.iter().filter_map(|volume| Some((VOLUME_VARIABLE, volume.paths.first()?.as_str())));
+        body.env = Some(environment(USUAL_ENV, &image, service, volume.chain([("PORT", &*port)]), siblings_address));
         Ok(())
     }
 
@@ -110,11 +88,14 @@ impl Container {
         let listener = door.clone().listen(siblings::address(Some(port))).await.map_err(no_network)?;
         siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
         internal::follow(spec, door.clone(), self.gone.clone()).await;
+        self.listen_for_busy(service).await.map(|()| door)
+    }
+
+    pub(super) async fn listen_for_busy(&self, service: &ServiceSpec) -> Result<(), Failure> {
         let (folder, service) = (self.folder.clone(), service.clone());
         let listening =
             spawn_blocking(move || folder.listen_for_busy(&service)).await.unwrap_or_else(|error| Err(error.into()));
-        listening.map_err(|error| Failure::Refused(format!("its busy socket can't be made: {error}")))?;
-        Ok(door)
+        listening.map(drop).map_err(|error| Failure::Refused(format!("its busy socket can't be made: {error}")))
     }
 
     /// Returns the socket to which it will connect. Containers that join its network get its host name. A stop of Docker
@@ -154,8 +135,12 @@ impl Container {
         let server = self.server.as_ref()?;
         let container = self.clone();
         let processes = move || container.processes();
-        let ready =
-            if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, processes).await };
+        let serves = server.await_readiness(&self.ended, patience, processes);
+        let ready = match &self.stack {
+            _ if self.is_one_off => Ok(()),
+            Some(stack) => Box::pin(self.await_members(stack, patience, serves)).await,
+            None => serves.await,
+        };
         if ready.is_ok() {
             self.note_deafness();
             self.leave_record(self.terms.to_json(), Vec::new()).await;
@@ -177,6 +162,10 @@ impl Container {
         }
         server.close_idle();
         let stop = async {
+            if let Some(stack) = &self.stack {
+                Box::pin(self.stop_members(engine, stack, may_thaw)).await;
+                return Ok(());
+            }
             let id = self.ready_id()?;
             let is_first = !self.removal.is_cancelled();
             self.removal.cancel();
@@ -226,6 +215,14 @@ impl Container {
         let container = self.clone();
         let api = engine.api.clone();
         tokio::spawn(async move {
+            // Docker resumes a paused container for its stop, but does not know that the members are frozen.
+            if let Some(freezer) = container.freezer_of_stack()
+                && signal == Some(libc::SIGTERM)
+                && !container.lacks_lease()
+            {
+                let _no_copy_runs = container.pausing.lock().await;
+                freezer.set(false).await.ok();
+            }
             let Some((server, first)) = container.server.as_ref().zip(container.first_process.get()) else { return };
             if container.removal.is_cancelled() || signal != Some(first.stop_signal as i32) {
                 return;
@@ -238,4 +235,22 @@ impl Container {
             timeout(server.stop_timeout + CHANGE, end).await.ok();
         });
     }
+}
+
+/// The variables of an image's container. Each of `usual`, the image, the service and `own` overrides those before it.
+pub(super) fn environment<'a>(
+    usual: impl IntoIterator<Item = (&'a str, &'a str)>,
+    image: &'a ImageConfig,
+    service: &'a ServiceSpec,
+    own: impl Iterator<Item = (&'a str, &'a str)>,
+    siblings_address: SocketAddr,
+) -> Vec<String> {
+    let busy_socket = format!("{}/{BUSY_SOCKET}", spec::SOCKET_FOLDER);
+    let siblings_url = format!("http://{siblings_address}");
+    let mut env: BTreeMap<&str, &str> = usual.into_iter().collect();
+    env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
+    env.extend(service.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    own.for_each(|(name, value)| _ = env.insert(name, value));
+    env.extend([(BUSY_VARIABLE, &*busy_socket), (siblings::VARIABLE, &siblings_url)]);
+    env.iter().map(|(name, value)| format!("{name}={value}")).collect()
 }

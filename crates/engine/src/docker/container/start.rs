@@ -31,7 +31,11 @@ pub(in crate::docker) async fn start_container(
     mut caller: oneshot::Sender<Result<oneshot::Sender<()>, EngineError>>,
 ) {
     let _starting = container.starting.lock().await;
-    let outcome = match create_and_start(&engine, &container, &spec).await {
+    let started = match &container.stack {
+        Some(stack) => Box::pin(container.start_stack(&engine, stack, &spec)).await,
+        None => create_and_start(&engine, &container, &spec).await,
+    };
+    let outcome = match started {
         // `init` waits for a service, and reports its early end.
         Ok(()) if container.server.is_some() => Ok(()),
         Ok(()) => tokio::select! {
@@ -64,7 +68,7 @@ pub(in crate::docker) async fn start_container(
     }
 }
 
-async fn unless_removed<T>(
+pub(super) async fn unless_removed<T>(
     container: &Container,
     step: impl Future<Output = Result<T, EngineError>>,
 ) -> Result<T, EngineError> {
@@ -85,13 +89,7 @@ async fn create_and_start(
     // Obtaining an image may take minutes, so this is the only step that can be cancelled.
     let image = unless_removed(container, Box::pin(engine.images.choose(spec))).await?;
     if container.has_folder() {
-        let folder = container.folder.clone();
-        let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
-        let failed = |why: String| {
-            let path = container.folder.path().display();
-            EngineError::Refused(format!("cannot make the folder {path}: {why}"))
-        };
-        made.map_err(|e| failed(e.to_string()))?.map_err(|e| failed(e.to_string()))?;
+        make_folder(container).await?;
     }
     let id = match create(engine, container, spec, &image).await {
         Err(Failure::Missing(_)) => {
@@ -127,6 +125,14 @@ async fn create_and_start(
     Ok(())
 }
 
+pub(super) async fn make_folder(container: &Container) -> Result<(), EngineError> {
+    let folder = container.folder.clone();
+    let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
+    made.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+        EngineError::Refused(format!("cannot make the folder {}: {error}", container.folder.path().display()))
+    })
+}
+
 async fn create(
     engine: &Shared,
     container: &Container,
@@ -160,7 +166,7 @@ async fn create(
 }
 
 /// The id of the network for custom images. Fails if the network does not isolate containers.
-async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
+pub(super) async fn isolated_network(engine: &Shared) -> Result<String, EngineError> {
     engine.supports_custom_images()?;
     let network = network::ensure(&engine.api, &engine.config.network).await?;
     engine.refresh_blocked_subnets().await?;

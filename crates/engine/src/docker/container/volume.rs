@@ -20,7 +20,9 @@ use uuid::Uuid;
 
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::{Shared, remove_labelled};
+use crate::docker::labels::STACK;
 use crate::docker::labels::{VOLUME, cluster_labels};
+use crate::docker::spec::{self, Access};
 use crate::local_data::{begin_replacement, is_scratch, replacement_of};
 use crate::service::VolumeSpec;
 
@@ -58,10 +60,10 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
         let folder = source.folder();
         if on_disk(&path, &source, Source::prepare).await? && is_empty(&folder).await {
             let scratch = on_disk(&path, &source, |source| begin_replacement(&source.top)).await?;
-            fill(engine, &volume.id, body.image.clone(), &scratch, &path).await?;
+            fill(engine, &volume.id, body.image.clone(), &[(scratch, path.clone())]).await?;
             on_disk(&path, &source, Source::put_scratch_in_place).await?;
         }
-        bind(engine, body.host_config.get_or_insert_default(), &folder, &path);
+        spec::bind(engine.flavour, body.host_config.get_or_insert_default(), &folder, &path, Access::Writable);
     }
     Ok(())
 }
@@ -84,16 +86,6 @@ pub(in super::super) async fn unkept_paths(
         }
     }
     Ok(unkept.iter().map(|path| path.display().to_string()).collect())
-}
-
-pub(super) fn bind(engine: &Shared, host: &mut HostConfig, folder: &Path, path: &str) {
-    if engine.flavour.selinux {
-        host.binds.get_or_insert_default().push(format!("{}:{path}:rw,Z", folder.display()));
-    } else {
-        let source = Some(folder.display().to_string());
-        let mount = Mount { typ: Some(MountType::BIND), source, target: Some(path.to_owned()), ..Mount::default() };
-        host.mounts.get_or_insert_default().push(mount);
-    }
 }
 
 /// Links are followed only if a declared path could lead into the volume by one.
@@ -143,7 +135,7 @@ pub(super) async fn follow_links(engine: &Shared, container: &str, paths: &mut R
 }
 
 /// The absolute path without `.` and `..`.
-fn cleaned(path: &str) -> PathBuf {
+pub(super) fn cleaned(path: &str) -> PathBuf {
     let mut cleaned = PathBuf::from("/");
     for part in Path::new(path).components() {
         match part {
@@ -208,21 +200,29 @@ async fn is_empty(folder: &Path) -> bool {
 
 /// Docker gives an empty volume of its own the image's files and owner when it creates a container. This one never starts.
 /// The service gets a plain bind, so that no removal of a Docker volume ever comes near its data.
-async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, path: &str) -> Result<(), Failure> {
-    let device = folder.display().to_string();
-    let options =
-        [("type", "none"), ("o", "bind"), ("device", &device)].map(|(key, it)| (key.to_owned(), it.to_owned()));
-    let driver = MountVolumeOptionsDriverConfig { name: Some("local".to_owned()), options: Some(options.into()) };
-    let mount = Mount {
-        typ: Some(MountType::VOLUME),
-        target: Some(path.to_owned()),
-        volume_options: Some(MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
-        ..Mount::default()
+/// Each of the `folders` comes with its path in the image.
+pub(super) async fn fill(
+    engine: &Shared,
+    id: &str,
+    image: Option<String>,
+    folders: &[(PathBuf, String)],
+) -> Result<(), Failure> {
+    let mount = |(folder, path): &(PathBuf, String)| {
+        let device = folder.display().to_string();
+        let options =
+            [("type", "none"), ("o", "bind"), ("device", &device)].map(|(key, it)| (key.to_owned(), it.to_owned()));
+        let driver = MountVolumeOptionsDriverConfig { name: Some("local".to_owned()), options: Some(options.into()) };
+        Mount {
+            typ: Some(MountType::VOLUME),
+            target: Some(path.clone()),
+            volume_options: Some(MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
+            ..Mount::default()
+        }
     };
-    let host = HostConfig { mounts: Some(vec![mount]), ..HostConfig::default() };
+    let host = HostConfig { mounts: Some(folders.iter().map(mount).collect()), ..HostConfig::default() };
     let container = create_unstarted(engine, id, image, host).await.map_err(|failure| match failure {
         // Docker has no code for this.
-        Failure::Refused(text) if text.ends_with("is not directory") => Failure::Refused(format!(
+        Failure::Refused(text) if let [(_, path)] = folders && text.ends_with("is not directory") => Failure::Refused(format!(
             "{path} is no folder in the image: run `embermesh volume delete`, and give --volume the folder that holds it"
         )),
         other => other,
@@ -238,7 +238,8 @@ pub(super) async fn create_unstarted(
     host: HostConfig,
 ) -> Result<String, Failure> {
     let mut labels = cluster_labels(&engine.config.cluster);
-    labels.insert(VOLUME.to_owned(), volume.to_owned());
+    // A container inherits the labels of its image.
+    labels.extend([(VOLUME.to_owned(), volume.to_owned()), (STACK.to_owned(), String::new())]);
     let host = HostConfig { network_mode: Some("none".to_owned()), ..host };
     let body = ContainerCreateBody {
         image,

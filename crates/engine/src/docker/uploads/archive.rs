@@ -19,7 +19,8 @@ const MOST_LAYERS: usize = 125;
 /// Each costs an inode, and far more disk than its header.
 const MOST_FILES: u64 = 2_000_000;
 /// Docker ignores the case of keys, so any other key could be a second spelling of one that is checked.
-const SETTINGS: [&str; 8] = ["Cmd", "Entrypoint", "Env", "ExposedPorts", "StopSignal", "User", "Volumes", "WorkingDir"];
+const SETTINGS: [&str; 9] =
+    ["Cmd", "Entrypoint", "Env", "ExposedPorts", "Healthcheck", "StopSignal", "User", "Volumes", "WorkingDir"];
 
 /// Blocks. `labels` replace the image's own.
 pub(super) fn rewrite(from: impl Read, id: &str, labels: &[(&str, String)], to: &mut dyn Write) -> io::Result<()> {

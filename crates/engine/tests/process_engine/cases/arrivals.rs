@@ -27,13 +27,13 @@ async fn a_paused_service_wakes_only_for_what_newly_arrives_from_outside(bench: 
     let closing = connect_outside(bench).await;
     let breaking = connect_outside(bench).await;
     SockRef::from(&breaking).set_linger(Some(Duration::ZERO)).unwrap();
-    let mut inbound = bench.engine.connect(&bench.id).await.unwrap();
+    let mut inbound = bench.engine.connect(&bench.id, None).await.unwrap();
     inbound.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     inbound.read_u8().await.unwrap();
     bench.engine.pause(&bench.id).await.unwrap();
 
     assert!(!wakes(bench, QUIET, async { drop(inbound) }).await, "the node has closed its own connection");
-    let visit = async { drop(bench.engine.connect(&bench.id).await.unwrap()) };
+    let visit = async { drop(bench.engine.connect(&bench.id, None).await.unwrap()) };
     assert!(!wakes(bench, QUIET, visit).await, "a connection waits at its listener");
     // The program reads nothing, so each later wait begins with unread events.
     assert!(wakes(bench, LONG, async { drop(closing) }).await);
@@ -58,6 +58,7 @@ async fn wakes(bench: &Bench, within: Duration, event: impl Future<Output = ()>)
 /// It has a network of its own if the host gives one, and then reaches the host's localhost through the relay.
 async fn start_server(bench: &Bench) {
     let service = ServiceSpec {
+        stack: None,
         lease: None,
         settings: Arc::new(Service { run: Some("serve".to_owned()), ..Service::default() }),
         visitor: Default::default(),

@@ -48,7 +48,7 @@ impl Specs {
                     arch: entry.arch_label(),
                     runtime: entry.runtime_label(),
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
-                    secrets: entry.secrets().into_values().collect(),
+                    secrets: entry.secret_names().collect(),
                     workload: match entry.service() {
                         None => WorkloadKind::Function,
                         Some(service) if service.worker => WorkloadKind::Worker,

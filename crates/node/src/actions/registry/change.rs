@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use embermesh_core::schedule::{Missed, Overlap};
 use embermesh_types::action::{Collection, EntryRevision, Further, KeyValue, Kind};
+use embermesh_types::bundle::BundleRef;
 use embermesh_types::event_api::Timing;
 use embermesh_types::name::EntityName;
 use embermesh_types::service::Service;
+use embermesh_types::stack::Stack;
 
-use super::entity::{Action, BundleRef, CodeRef};
+use super::entity::{Action, CodeRef};
 
 /// Parameters and annotations together, as JSON.
 pub const MAX_METADATA_BYTES: usize = 1 << 20;
@@ -139,6 +141,12 @@ impl Change {
             Self::Package(package) => package.binding.as_slice(),
             _ => &[],
         }
+    }
+}
+
+impl ActionChange {
+    pub(crate) fn stack(&self) -> Option<&Arc<Stack>> {
+        self.service.as_ref()?.stack.as_ref()
     }
 }
 

@@ -22,14 +22,16 @@ mod write;
 
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{Collection, KeyValue};
+use embermesh_types::bundle::BundleRef;
 use embermesh_types::json::Json;
+use embermesh_types::service::Service;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(super) use self::read::last_known_action;
 pub(super) use self::shape::check_shape;
 pub(super) use self::write::{changed, published, relocated, tombstone};
-use super::entity::{BundleRef, Head, Schedule, Secret};
+use super::entity::{Head, Schedule, Secret};
 
 // No action or package can have such names.
 pub const LIMITS_ENTRY: &str = ".limits";
@@ -137,7 +139,10 @@ fn uploaded_image(entry: &StoredEntry) -> Option<UploadedImage> {
 }
 
 fn bundle_hashes(entry: &StoredEntry) -> impl Iterator<Item = String> {
-    bundle(entry).into_iter().chain(uploaded_image(entry).map(|image| image.bundle)).map(|bundle| bundle.hash)
+    let stack = field::<Service>(entry, SERVICE).and_then(|service| service.stack);
+    let of_stack = Vec::from_iter(stack.iter().flat_map(|stack| stack.bundles()).cloned());
+    let own = bundle(entry).into_iter().chain(uploaded_image(entry).map(|image| image.bundle));
+    own.chain(of_stack).map(|bundle| bundle.hash)
 }
 
 fn collection(kind: StoredKind) -> Collection {

@@ -4,7 +4,7 @@ mod action;
 mod revisions;
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
+use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
 use embermesh_core::quota;
@@ -16,7 +16,7 @@ use embermesh_types::json::Json;
 use embermesh_types::name::EntityName;
 use embermesh_types::volume::Volume;
 
-pub use self::action::{Action, BundleRef, CodeRef, Exec, Program};
+pub use self::action::{Action, CodeRef, Exec, Program};
 use super::{ReferenceError, RegistryError};
 
 /// One revision of an entity. Clones share it.
@@ -112,6 +112,8 @@ pub struct NamespaceLimits {
     pub limits: quota::Limits,
     /// In which its services may have hosts.
     pub domains: Option<Vec<String>>,
+    /// Those that its services may publish.
+    pub ports: Vec<RangeInclusive<u16>>,
 }
 
 /// The type of one collection's entities.

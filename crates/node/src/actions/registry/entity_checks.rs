@@ -95,6 +95,11 @@ fn check_service(action: &Action, program: &Program, service: &Service) -> Resul
         _ if service.tcp && !action.name.split('/').all(is_internal_label) => {
             "its name becomes a host name: give one of up to 63 lower-case letters, digits, `-` and `_`"
         }
+        _ if service.stack.is_some() && action.name.contains('/') => {
+            "a stack can't be in a package, since STACK/MEMBER names its members: give another --name"
+        }
+        (None, None, None) if service.stack.is_some() => return Ok(()),
+        _ if service.stack.is_some() => "a stack takes no code and no image: its Compose file names those",
         (Some(_), None, Some(true)) => return Ok(()),
         (None, Some(_), None) => return Ok(()),
         (Some(_), None, _) => "its command needs code: give a folder, a zip or a tar.gz",

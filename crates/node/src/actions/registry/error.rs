@@ -95,6 +95,12 @@ pub enum RegistryError {
         "the host `{host}` is in no domain of namespace `{namespace}`: an administrator lists those with `embermesh limits set {namespace} --domains DOMAIN,…`"
     )]
     HostNotGranted { host: String, namespace: String },
+    #[error("the port {port} belongs to {holder}: take it from there first, or choose another")]
+    PortTaken { port: u16, holder: String },
+    #[error(
+        "the port {port} is not granted to namespace `{namespace}`: an administrator lists those with `embermesh limits set {namespace} --ports {port},…`"
+    )]
+    PortNotGranted { port: u16, namespace: String },
     #[error(transparent)]
     Reference(#[from] ReferenceError),
     #[error(transparent)]

@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use embermesh_engine::network::internal::{NETWORK, Names};
+use embermesh_types::ports::Port;
 use embermesh_types::service::{Workload, is_host_label, is_in_domain};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tokio::sync::watch;
@@ -70,13 +71,35 @@ impl Hosts {
 }
 
 impl Action {
-    /// A service's name under `.localhost`, and then those that it declares. Only an HTTP server has any.
+    /// A service's name under `.localhost`, then those that it declares, and the same for its further web ports. Only an HTTP
+    /// server has any.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let Some(service) = self.service().filter(|service| service.workload() == Workload::Http) else {
             return Vec::new();
         };
-        let labels = Vec::from_iter(self.name.rsplit('/').chain([&*self.namespace, "localhost"]).map(label));
-        [labels.join(".")].into_iter().chain(service.hosts.iter().cloned()).collect()
+        let further = service.ports.iter().filter(|port| port.web).flat_map(|port| self.hosts_of(port));
+        [self.own_host()].into_iter().chain(service.hosts.iter().cloned()).chain(further).collect()
+    }
+
+    /// The further web port that one of its hosts leads to.
+    pub(crate) fn port_at(&self, host: &str) -> Option<&Port> {
+        self.service()?.ports.iter().find(|port| port.web && self.hosts_of(port).any(|other| other == host))
+    }
+
+    fn own_host(&self) -> String {
+        Vec::from_iter(self.name.rsplit('/').chain([&*self.namespace, "localhost"]).map(label)).join(".")
+    }
+
+    fn hosts_of(&self, port: &Port) -> impl Iterator<Item = String> {
+        [format!("{}.{}", port.at.label(), self.own_host())].into_iter().chain(port.hosts.iter().cloned())
+    }
+
+    /// How an error names the other service, unless it is this one.
+    pub(super) fn rival(&self, other: &Self) -> Option<String> {
+        match other.namespace == self.namespace {
+            true => (other.name != self.name).then(|| format!("the service `{}`", other.name)),
+            false => Some("a service of another namespace".to_owned()),
+        }
     }
 
     /// A TCP service's name.
@@ -92,7 +115,8 @@ impl Action {
 
     /// The host in the node's own requests. Programs that check the host know the first one that they declare.
     pub(crate) fn usual_host(&self) -> String {
-        self.hosts().into_iter().take(2).next_back().unwrap_or_default()
+        let server = self.service().filter(|service| service.workload() == Workload::Http);
+        server.map(|service| service.hosts.first().cloned().unwrap_or_else(|| self.own_host())).unwrap_or_default()
     }
 
     /// What makes a request of the node look like a visitor's. A program on a domain may redirect all that did not come by TLS.
@@ -112,8 +136,8 @@ impl Action {
         headers.into_iter().filter_map(header).collect()
     }
 
-    fn declared_hosts(&self) -> &[String] {
-        self.service().map_or(&[], |service| &service.hosts)
+    fn declared_hosts(&self) -> impl Iterator<Item = &String> {
+        self.service().into_iter().flat_map(|service| service.all_hosts())
     }
 }
 
@@ -161,7 +185,7 @@ impl Registry {
         let known = self.known.read();
         let mut lost = Vec::new();
         for action in known.live::<Action>(namespace) {
-            let hosts = action.declared_hosts().iter().filter(|host| self.check_domain(&known, action, host).is_err());
+            let hosts = action.declared_hosts().filter(|host| self.check_domain(&known, action, host).is_err());
             lost.extend(hosts.map(|host| format!("{host} of service {}", action.name)));
         }
         (!lost.is_empty())
@@ -173,17 +197,13 @@ impl Registry {
     }
 
     pub(crate) fn check_free(&self, action: &Action, host: &str) -> Result<(), RegistryError> {
-        let holder = match self.service_at(host) {
-            Some(other) if other.namespace != action.namespace => "a service of another namespace".to_owned(),
-            Some(other) if other.name != action.name => format!("the service `{}`", other.name),
-            _ => return Ok(()),
-        };
-        Err(RegistryError::HostTaken { host: host.to_owned(), holder })
+        let holder = self.service_at(host).and_then(|other| action.rival(&other));
+        holder.map_or(Ok(()), |holder| Err(RegistryError::HostTaken { host: host.to_owned(), holder }))
     }
 
     /// In an open mesh, a namespace without a list of domains may declare any host outside those of others.
     fn check_domain(&self, known: &Known, action: &Action, host: &str) -> Result<(), RegistryError> {
-        if !action.declared_hosts().iter().any(|declared| declared == host) {
+        if !action.declared_hosts().any(|declared| declared == host) {
             return Ok(());
         }
         let own = known.get(&action.namespace, LIMITS_ENTRY).and_then(domains);
@@ -202,8 +222,8 @@ impl Registry {
 
 /// Only these are checked in a change, so that the loss of one host blocks no deployment.
 pub(super) fn newly_declared<'a>(action: &'a Action, before: Option<&'a Entity>) -> impl Iterator<Item = &'a String> {
-    let old = before.and_then(Action::of).map_or(&[][..], |before| before.declared_hosts());
-    action.declared_hosts().iter().filter(|host| !old.contains(host))
+    let old = Vec::from_iter(before.and_then(Action::of).into_iter().flat_map(|before| before.declared_hosts()));
+    action.declared_hosts().filter(move |host| !old.contains(host))
 }
 
 fn domains(entity: &Entity) -> Option<&[String]> {

@@ -10,6 +10,7 @@ use super::entity::{Action, Collected, Entity, Rule, Schedule};
 use super::hash_tree::HashTree;
 use super::hosts::Hosts;
 use super::package_variables;
+use super::ports::Ports;
 
 /// Code beyond this is left to the slow search for unused files.
 const MOST_RELEASED: usize = 100_000;
@@ -30,6 +31,7 @@ pub(super) struct Known {
     pub(super) schedules: usize,
     pub(super) tree: HashTree,
     pub(super) hosts: Hosts,
+    pub(super) ports: Ports,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
     /// The revision counters of the latest drafts. Containers may bear them, even if they were never published.
@@ -105,6 +107,7 @@ impl Known {
         }
         self.tree.insert(&entry);
         self.hosts.insert(&entry);
+        self.ports.insert(&entry);
         self.live += usize::from(Action::of(&entry).is_some());
         self.schedules += usize::from(Schedule::of(&entry).is_some());
         self.size += usize::from(!entry.is_deleted());
@@ -161,6 +164,7 @@ impl Known {
         }
         self.tree.remove(&old);
         self.hosts.remove(&old);
+        self.ports.remove(&old);
         self.live -= usize::from(Action::of(&old).is_some());
         self.schedules -= usize::from(Schedule::of(&old).is_some());
         self.size -= usize::from(!old.is_deleted());

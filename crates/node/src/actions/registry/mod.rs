@@ -34,6 +34,7 @@ mod known;
 mod name_checks;
 mod namespace_limits;
 mod package_variables;
+mod ports;
 mod references;
 mod referrers;
 mod secrets;
@@ -512,6 +513,7 @@ impl Registry {
         if let Some(action) = Action::of(&entity).filter(|_| !is_import) {
             self.check_secrets_of(action)?;
             hosts::newly_declared(action, live).try_for_each(|host| self.check_granted(action, host))?;
+            ports::newly_published(action, live).try_for_each(|port| self.check_port_granted(action, port))?;
         }
         Ok(entity)
     }
@@ -520,8 +522,11 @@ impl Registry {
     fn fit_new_service(&self, namespace: &str, change: &mut ActionChange) -> Result<(), RegistryError> {
         if change.kind == Some(Kind::Service) && change.restores.is_none() && change.limits.concurrency.is_none() {
             let allowed = self.limits_of(namespace).get(Limit::ActionConcurrency).and_then(|most| most.try_into().ok());
-            let is_tcp = change.service.as_ref().is_some_and(|service| service.tcp);
-            let usual = if is_tcp { USUAL_CONNECTIONS } else { USUAL_SLOTS };
+            let takes_connections = change
+                .service
+                .as_ref()
+                .is_some_and(|service| service.tcp || service.stack.is_some() || service.published().next().is_some());
+            let usual = if takes_connections { USUAL_CONNECTIONS } else { USUAL_SLOTS };
             let usual = usual.min(self.limits.concurrency_max).min(allowed.unwrap_or(u32::MAX));
             let annotations = change.metadata.annotations.as_deref().unwrap_or_default();
             change.limits.concurrency = annotation_checks::concurrency_of(annotations)?.or(Some(usual));
@@ -533,6 +538,7 @@ impl Registry {
         self.check_references(entry, live)?;
         if let Some(action) = Action::of(entry) {
             hosts::newly_declared(action, live).try_for_each(|host| self.check_free(action, host))?;
+            ports::newly_published(action, live).try_for_each(|port| self.check_port_free(action, port))?;
         }
         self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
         let entries = self.known.read().size;

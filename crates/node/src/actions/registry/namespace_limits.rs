@@ -2,9 +2,9 @@
 
 use embermesh_core::quota::{Limit, Limits};
 use embermesh_types::action::{self, Collection, KeyValue};
-use embermesh_types::tenant_api::{CUSTOM, DOMAINS, REQUIRE};
+use embermesh_types::tenant_api::{CUSTOM, DOMAINS, PORTS, REQUIRE};
 use embermesh_types::text::shortened;
-use embermesh_types::{labels, service};
+use embermesh_types::{labels, ports, service};
 
 use super::entity::{Action, Collected as _, Entity, NamespaceLimits};
 use super::known::Totals;
@@ -94,7 +94,7 @@ pub(super) fn fit_defaults(change: &mut ActionChange, limits: &Limits) {
 
 /// Checks a limit that an operator sets or removes.
 pub(crate) fn check_limit(KeyValue { key, value, .. }: &KeyValue) -> Result<(), RegistryError> {
-    let names = || Limit::OF_NAMESPACES.into_iter().map(Limit::name).chain([REQUIRE, DOMAINS]);
+    let names = || Limit::OF_NAMESPACES.into_iter().map(Limit::name).chain([REQUIRE, DOMAINS, PORTS]);
     let range = if key == Limit::Weight.name() { 1..=MOST_WEIGHT } else { 0..=u64::MAX };
     let why = if !names().any(|name| name == key)
         && key.strip_prefix(CUSTOM).is_none_or(|own| labels::label(own).is_err())
@@ -110,6 +110,8 @@ pub(crate) fn check_limit(KeyValue { key, value, .. }: &KeyValue) -> Result<(), 
         labels::wanted(value).err()
     } else if key == DOMAINS {
         service::domains(value).err()
+    } else if key == PORTS {
+        ports::ranges(value).err()
     } else {
         let most =
             Some(range.end()).filter(|most| **most < u64::MAX).map(|most| format!(" to {most}")).unwrap_or_default();

@@ -26,7 +26,7 @@ impl Registry {
         };
         let mut views: BTreeMap<_, _> = self.collection::<Secret>(namespace).iter().map(view).collect();
         for action in self.collection::<Action>(namespace) {
-            for secret in action.secrets().into_values() {
+            for secret in action.secret_names() {
                 views.entry(secret).and_modify(|view| view.actions.push(action.name.clone()));
             }
         }
@@ -65,18 +65,14 @@ impl Registry {
 
     /// The revisions of an action and its secrets, and its package's variables. A container is adopted only while they are the same.
     pub(crate) fn revision_label(&self, action: &Action) -> String {
-        let secrets = action
-            .secrets()
-            .into_values()
-            .filter_map(|secret| self.get_any(&action.namespace, &Secret::entry_name(&secret)));
+        let secrets =
+            action.secret_names().filter_map(|secret| self.get_any(&action.namespace, &Secret::entry_name(&secret)));
         secrets.fold(self.revision_with_variables(action), |label, secret| format!("{label}+{}", secret.revision))
     }
 
     pub(super) fn check_secrets_of(&self, action: &Action) -> Result<(), RegistryError> {
-        let missing = action
-            .secrets()
-            .into_values()
-            .find(|secret| self.get(&action.namespace, &Secret::entry_name(secret)).is_none());
+        let missing =
+            action.secret_names().find(|secret| self.get(&action.namespace, &Secret::entry_name(secret)).is_none());
         missing.map_or(Ok(()), |name| Err(RegistryError::SecretMissing { namespace: action.namespace.clone(), name }))
     }
 

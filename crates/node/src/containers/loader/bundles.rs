@@ -2,6 +2,8 @@
 //!
 //! That may take minutes. Each step ends by itself if it stalls, so the start has no deadline of its own meanwhile.
 
+use std::collections::BTreeMap;
+use std::future::ready;
 use std::io;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -12,11 +14,12 @@ use embermesh_core::{Input, Output};
 use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
 use embermesh_engine::bundle::Bundle;
 use embermesh_engine::{ContainerSpec, EngineError, UploadedImage};
+use embermesh_types::bundle::BundleRef;
 use embermesh_types::bundle::{Manifest, Piece};
 use tokio::time::timeout;
 
 use super::CodeLoader;
-use crate::actions::registry::entity::{Action, BundleRef};
+use crate::actions::registry::entity::Action;
 use crate::code::Unavailable;
 use crate::containers::start::Failure;
 
@@ -29,13 +32,13 @@ const MOST_DAMAGED_PIECES: usize = 64;
 impl CodeLoader {
     /// Tells the core how much of the action's bundles this node lacks.
     pub(crate) async fn measure_bundles(&self, action: &Action) {
-        for bundle in action.bundles() {
+        for bundle in Vec::from_iter(action.bundles()) {
             let lacking = timeout(MEASURE, self.actions.bundles().lacking_bytes(&action.namespace, &bundle.hash)).await;
             self.report_missing(action, bundle, lacking.ok().flatten().unwrap_or(bundle.bytes));
         }
     }
 
-    /// Puts the action's image into `spec`, and returns its code.
+    /// Puts the action's images and its stack's files into `spec`, and returns its code.
     pub(crate) async fn bring_bundles(
         &self,
         container: u64,
@@ -44,6 +47,9 @@ impl CodeLoader {
     ) -> Result<Option<Arc<Archive>>, Failure> {
         let mut work = pin!(async {
             spec.upload = self.loaded_image(action).await?;
+            if let Some(stack) = spec.service.as_mut().and_then(|service| service.stack.as_mut()) {
+                (stack.uploads, stack.files) = self.bundles_of_stack(action).await?;
+            }
             self.unpacked_bundle(action).await
         });
         loop {
@@ -97,13 +103,37 @@ impl CodeLoader {
         else {
             return Ok(None);
         };
+        self.load_image(action, bundle, id).await.map(Some)
+    }
+
+    /// Loads the uploaded images of its members, and fetches its files.
+    pub(super) async fn bundles_of_stack(
+        &self,
+        action: &Action,
+    ) -> Result<(BTreeMap<String, UploadedImage>, Option<Arc<dyn Bundle>>), Failure> {
+        let (mut uploads, mut files) = (BTreeMap::new(), None);
+        let Some(stack) = action.stack() else { return Ok((uploads, files)) };
+        for (name, member) in &stack.members {
+            if let Some(upload) = &member.upload {
+                let image = self.load_image(action, &upload.bundle, &upload.id).await;
+                uploads
+                    .insert(name.clone(), image.map_err(|(failure, why)| (failure, format!("member {name}: {why}")))?);
+            }
+        }
+        if let Some(bundle) = &stack.files {
+            files = Some(self.with_pieces(action, bundle, |pieces| ready(Ok(pieces))).await?);
+        }
+        Ok((uploads, files))
+    }
+
+    async fn load_image(&self, action: &Action, bundle: &BundleRef, id: &str) -> Result<UploadedImage, Failure> {
         let load = |pieces| async move {
             let (namespace, hash) = (action.namespace.clone(), bundle.hash.clone());
-            let image = UploadedImage { namespace, hash, id: id.clone(), bundle: pieces };
+            let image = UploadedImage { namespace, hash, id: id.to_owned(), bundle: pieces };
             // An engine without images refuses the start, and says what to do.
-            let Some(images) = self.engine.images() else { return Ok(Some(image)) };
+            let Some(images) = self.engine.images() else { return Ok(image) };
             match images.load_image(&image).await {
-                Ok(()) => Ok(Some(image)),
+                Ok(()) => Ok(image),
                 // Another node's Docker may have room for it.
                 Err(EngineError::Refused(why)) => Err((StartFailure::Unfit, why)),
                 Err(other) => Err((StartFailure::Away, other.to_string())),

@@ -69,9 +69,9 @@ impl CodeLoader {
     pub(crate) async fn remove_unused_images(&self) {
         let Some(images) = self.engine.images() else { return };
         let needed = || {
-            let mut actions = self.actions.registry().all::<Action>(|action| image_of(action).is_some());
+            let mut actions = self.actions.registry().all::<Action>(|action| images_of(action).next().is_some());
             actions.extend(self.table.read().values().map(|container| container.entry.clone()));
-            actions.iter().filter_map(|action| image_of(action)).collect()
+            actions.iter().flat_map(|action| images_of(action)).collect()
         };
         loop {
             images.remove_unused_images(&needed).await;
@@ -85,7 +85,8 @@ impl CodeLoader {
     }
 }
 
-fn image_of(action: &Action) -> Option<(String, String)> {
-    let bundle = action.program()?.image_bundle.as_ref()?;
-    Some((action.namespace.clone(), bundle.hash.clone()))
+fn images_of(action: &Action) -> impl Iterator<Item = (String, String)> {
+    let of_members = action.stack().into_iter().flat_map(|stack| stack.uploads()).map(|upload| &upload.bundle);
+    let own = action.program().and_then(|program| program.image_bundle.as_ref());
+    own.into_iter().chain(of_members).map(|bundle| (action.namespace.clone(), bundle.hash.clone()))
 }

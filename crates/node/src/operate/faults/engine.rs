@@ -17,6 +17,7 @@ use embermesh_engine::{
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
 use embermesh_types::fault_api::Symptom;
+use embermesh_types::ports::Endpoint;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
@@ -195,8 +196,8 @@ impl Services for FaultyEngine {
         }
     }
 
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
-        offered(self.inner.services())?.connect(id).await
+    async fn connect(&self, id: &str, endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError> {
+        offered(self.inner.services())?.connect(id, endpoint).await
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {

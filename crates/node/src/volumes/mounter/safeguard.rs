@@ -190,7 +190,7 @@ impl Mounter {
         let set_ms = |name: String| {
             Some(self.actions.registry().get(&service.namespace, &Secret::entry_name(&name))?.updated_ms)
         };
-        let Some(set_ms) = service.secrets().into_values().filter_map(set_ms).max() else { return false };
+        let Some(set_ms) = service.secret_names().filter_map(set_ms).max() else { return false };
         if self.mounts.with(&volume.id, |it| std::mem::replace(&mut it.secret_set_ms, set_ms)) == set_ms {
             return false;
         }

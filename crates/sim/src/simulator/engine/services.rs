@@ -9,6 +9,7 @@ use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{EngineError, Services};
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
+use embermesh_types::ports::Endpoint;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{Request, Response};
@@ -35,7 +36,7 @@ impl Services for SimulatedEngine {
         Ok(script.response().map(|body| until_death(body, life)))
     }
 
-    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+    async fn connect(&self, id: &str, _endpoint: Option<&Endpoint>) -> Result<Box<dyn Stream>, EngineError> {
         self.await_lease(id).await;
         let table = self.table();
         let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;

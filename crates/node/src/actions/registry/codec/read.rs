@@ -9,8 +9,9 @@ use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Kind};
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
+use embermesh_types::ports;
 use embermesh_types::service::{self, Service};
-use embermesh_types::tenant_api::{DOMAINS, REQUIRE};
+use embermesh_types::tenant_api::{DOMAINS, PORTS, REQUIRE};
 
 use super::{
     ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED, SINCE, SecretForm,
@@ -138,7 +139,8 @@ fn limits(head: Head) -> NamespaceLimits {
         require: set.get(REQUIRE).and_then(|value| labels::wanted(value).ok()).unwrap_or_default(),
     };
     let domains = set.get(DOMAINS).map(|value| service::domains(value).unwrap_or_default());
-    NamespaceLimits { head: Head { annotations: Arc::default(), ..head }, set, limits, domains }
+    let ports = set.get(PORTS).and_then(|value| ports::ranges(value).ok()).unwrap_or_default();
+    NamespaceLimits { head: Head { annotations: Arc::default(), ..head }, set, limits, domains, ports }
 }
 
 fn born(entry: &StoredEntry) -> EntryRevision {

@@ -3,6 +3,7 @@
 use embermesh_store::StoredEntry;
 use embermesh_store::code::is_hash;
 use embermesh_types::action::Collection;
+use embermesh_types::image;
 use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
 
@@ -14,7 +15,6 @@ use crate::actions::registry::{
 
 /// `main` is a name, not a place to keep data.
 const MAIN_MAX_BYTES: usize = 1024;
-const IMAGE_MAX_BYTES: usize = 512;
 
 /// Checks that also apply to entries from peers, whose configured limits may differ. They protect this node's fixed
 /// bounds and file paths.
@@ -57,24 +57,21 @@ pub(crate) fn check_shape(entry: &StoredEntry) -> Result<(), RegistryError> {
     if let Some(hash) = code_hashes(entry).map(str::to_owned).chain(bundle_hashes(entry)).find(|hash| !is_hash(hash)) {
         return Err(RegistryError::BadCodeHash { hash: hash.chars().take(80).collect() });
     }
-    if let Some(image) = entry.image.as_deref().filter(|image| !is_image(image)) {
-        return Err(RegistryError::BadImage { image: image.chars().take(IMAGE_MAX_BYTES).collect() });
+    if let Some(image) = entry.image.as_deref().filter(|image| !image::is_name(image)) {
+        return Err(RegistryError::BadImage { image: image.chars().take(image::MAX_NAME_BYTES).collect() });
     }
-    if let Some(image) = uploaded_image(entry).filter(|image| !image.id.strip_prefix("sha256:").is_some_and(is_hash)) {
+    if let Some(image) = uploaded_image(entry).filter(|image| !image::is_id(&image.id)) {
         return Err(RegistryError::BadImageId { id: image.id.chars().take(80).collect() });
     }
-    field(entry, SERVICE).iter().try_for_each(Service::check).map_err(RegistryError::BadService)?;
+    let service = field::<Service>(entry, SERVICE).unwrap_or_default();
+    service.check().map_err(RegistryError::BadService)?;
+    if service.stack.is_some_and(|stack| stack.has_open_secrets()) {
+        return Err(RegistryError::BadService("its stack has secret values: send it to `…/deploy`".to_owned()));
+    }
     let metadata = serde_json::to_vec(&(&entry.parameters, &entry.annotations));
     let bytes = metadata.map_or(usize::MAX, |json| json.len());
     if bytes > MAX_METADATA_BYTES {
         return Err(RegistryError::MetadataTooLarge { bytes, limit: MAX_METADATA_BYTES });
     }
     Ok(())
-}
-
-/// The characters of image names: `host:port/path/name:tag@digest`. The engine checks the rest.
-fn is_image(image: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/' | ':' | '@');
-    let fits = image.len() <= IMAGE_MAX_BYTES && image.starts_with(|c: char| c.is_ascii_alphanumeric());
-    fits && !image.contains("..") && image.chars().all(plain)
 }

@@ -138,11 +138,13 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     // New code or a new kind resets `main` to the default, unless the change sets it.
     let has_new_code = change.code.is_some() || change.bundle.is_some();
     update(&mut entry.main, change.main.or((kind != old_kind || has_new_code).then(String::new)));
-    let serves_image = service(entry, kind, change.service, live)?.is_some_and(|service| service.run.is_none());
+    let service = service(entry, kind, change.service, live)?;
+    let serves_image = service.as_ref().is_some_and(|service| service.run.is_none());
+    let is_stack = service.is_some_and(|service| service.stack.is_some());
     if asked_instances.is_some() && asked_instances != entry.limits.instances() {
         return Err(RegistryError::BadService("with a volume it has one instance: leave --instances out".to_owned()));
     }
-    if change.image.is_some() || !(kind == Kind::Blackbox || serves_image) {
+    if change.image.is_some() || is_stack || !(kind == Kind::Blackbox || serves_image) {
         let (uploaded, arch) = (change.image.clone().zip(change.image_bundle), change.image_arch);
         set_field(entry, IMAGE_BUNDLE, uploaded.map(|(name, (bundle, id))| UploadedImage { name, id, bundle, arch }));
         entry.image = change.image;

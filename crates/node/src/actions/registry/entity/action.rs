@@ -11,11 +11,12 @@ use embermesh_types::annotations::{
     DISPOSABLE, HOST_NAME, IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV,
     START_TIMEOUT, STOP_TIMEOUT, is_truthy,
 };
+use embermesh_types::bundle::BundleRef;
 use embermesh_types::json::Json;
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
 use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, Service, as_host_label, is_host_label};
-use serde::{Deserialize, Serialize};
+use embermesh_types::stack::Stack;
 
 use super::Head;
 
@@ -75,14 +76,6 @@ pub struct CodeRef {
     pub arch: Option<String>,
 }
 
-/// A reference to a bundle of the action's namespace.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BundleRef {
-    /// Of its manifest.
-    pub hash: String,
-    pub bytes: u64,
-}
-
 impl Program {
     pub(crate) fn runtime_of(kind: Kind, service: Option<&Service>) -> Option<Runtime> {
         match service {
@@ -95,17 +88,21 @@ impl Program {
 impl Action {
     pub(crate) const START_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=600_000;
 
-    /// How long its code may take to load. The default is its timeout, but from two to ten minutes.
+    /// How long its code may take to load. The default is its timeout, but from two to ten minutes. A stack's start
+    /// includes its migrations, and gets the most.
     pub(crate) fn start_timeout_ms(&self) -> u64 {
         let given = self.annotation(START_TIMEOUT).and_then(Json::read);
-        let usual = self.limits.timeout.clamp(120_000, *Self::START_TIMEOUTS_MS.end());
+        let most = *Self::START_TIMEOUTS_MS.end();
+        let usual = if self.stack().is_some() { most } else { self.limits.timeout.clamp(120_000, most) };
         given.filter(|ms| Self::START_TIMEOUTS_MS.contains(ms)).unwrap_or(usual)
     }
 
-    /// What its owner has given a service. It has the range of a start's.
+    /// What its owner has given a service, or what a stack's members need. It has the range of a start's.
     pub(crate) fn stop_timeout_ms(&self) -> Option<u64> {
         self.service()?;
-        self.annotation(STOP_TIMEOUT).and_then(Json::read).filter(|ms| Self::START_TIMEOUTS_MS.contains(ms))
+        let given =
+            self.annotation(STOP_TIMEOUT).and_then(Json::read).filter(|ms| Self::START_TIMEOUTS_MS.contains(ms));
+        given.or_else(|| Some(self.stack()?.stop_timeout_ms().min(*Self::START_TIMEOUTS_MS.end())))
     }
 
     pub fn program(&self) -> Option<&Program> {
@@ -114,6 +111,10 @@ impl Action {
 
     pub fn service(&self) -> Option<&Arc<Service>> {
         self.program()?.service.as_ref()
+    }
+
+    pub fn stack(&self) -> Option<&Arc<Stack>> {
+        self.service()?.stack.as_ref()
     }
 
     pub(crate) fn runs_image(&self) -> bool {
@@ -150,14 +151,21 @@ impl Action {
 
     /// The label of the processor that its image or its executable is built for.
     pub(crate) fn arch_label(&self) -> Option<String> {
-        let of_image = self.program()?.image_arch.as_ref().map(|arch| format!("arch={arch}"));
+        let of_member = || Some(&self.stack()?.uploads().next()?.arch);
+        let of_image = self.program()?.image_arch.as_ref().or_else(of_member).map(|arch| format!("arch={arch}"));
         of_image.or_else(|| self.code()?.arch.clone())
     }
 
-    /// Whether it names its image by a tag, which may mean another image by now.
-    pub(crate) fn follows_tag(&self) -> bool {
+    /// Those that each node takes from its own Docker or a registry.
+    pub(crate) fn named_images(&self) -> impl Iterator<Item = &String> {
         let named = self.program().filter(|program| program.image_bundle.is_none());
-        named.and_then(|program| program.image.as_ref()).is_some_and(|image| !image.contains("sha256:"))
+        let of_members = self.stack().into_iter().flat_map(|stack| stack.named_images());
+        named.and_then(|program| program.image.as_ref()).into_iter().chain(of_members)
+    }
+
+    /// Whether it names an image by a tag, which may mean another image by now.
+    pub(crate) fn follows_tag(&self) -> bool {
+        self.named_images().any(|image| !image.contains("sha256:"))
     }
 
     pub fn code(&self) -> Option<&CodeRef> {
@@ -168,9 +176,10 @@ impl Action {
         self.code().map_or(0, |code| code.bytes)
     }
 
-    /// Those of its code and of its image.
+    /// Those of its code, its images and the files of its stack.
     pub fn bundles(&self) -> impl Iterator<Item = &BundleRef> {
-        self.program().into_iter().flat_map(|program| program.bundle.iter().chain(&program.image_bundle))
+        let own = self.program().into_iter().flat_map(|program| program.bundle.iter().chain(&program.image_bundle));
+        own.chain(self.stack().into_iter().flat_map(|stack| stack.bundles()))
     }
 
     pub fn has_bundle(&self) -> bool {
@@ -215,6 +224,11 @@ impl Action {
     /// The names of its secrets, by variable.
     pub fn secrets(&self) -> BTreeMap<String, String> {
         self.annotation(SECRET_ENV).filter(|_| self.kind.has_containers()).and_then(Json::read).unwrap_or_default()
+    }
+
+    /// Those of its variables, and that of its stack.
+    pub(crate) fn secret_names(&self) -> impl Iterator<Item = String> + use<> {
+        self.secrets().into_values().chain(self.stack().and_then(|stack| stack.secret.clone()))
     }
 
     /// Whether it asks for a network. Images and services have one anyway.

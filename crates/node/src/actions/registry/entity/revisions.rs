@@ -34,6 +34,10 @@ impl Action {
             let [old, new] = [&old, &new].map(|settings| settings.get(name).map_or("none", String::as_str));
             changes.push(format!("{name} {old} → {new}"));
         }
+        if before.stack() != self.stack() {
+            let [old, new] = [before, self].map(|action| action.stack().cloned().unwrap_or_default());
+            changes.extend(new.changes_since(&old));
+        }
         for (noun, old, new) in [
             ("parameter", &before.parameters, &self.parameters),
             ("annotation", &before.annotations, &self.annotations),
@@ -81,7 +85,7 @@ impl Action {
             settings.retain(|name, _| ["kind", "image", "image id", "run"].contains(&name.as_str()));
             let mut annotations = by_key(&action.annotations);
             annotations.retain(|key, _| [SECRET_ENV, EXPAND_VOLUME].contains(key));
-            (code, settings, by_key(&action.parameters), annotations)
+            (code, settings, action.stack(), by_key(&action.parameters), annotations)
         });
         own == others && !self.follows_tag()
     }

@@ -1,14 +1,16 @@
 //! Reads from a container's cgroup whether it is frozen. If the cgroup is unreadable (a remote engine, or an agent
-//! inside a container), callers wait for the engine's response instead.
+//! inside a container), callers wait for the engine's response instead. Docker pauses only single containers, so the agent
+//! freezes a stack itself.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::models::ContainerState;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::docker::api::Api;
+use super::api::{Api, Failure, PAUSE};
+use crate::cgroup::write;
 
 const GROUPS: &str = "/sys/fs/cgroup";
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -39,7 +41,24 @@ impl Freezer {
             return Some(Self { file, frozen: "FROZEN", thawed: "THAWED" });
         }
         let (_, path) = own.find(|(controllers, _)| controllers.is_empty())?;
-        Some(Self { file: format!("{GROUPS}{path}/cgroup.events").into(), frozen: "frozen 1", thawed: "frozen 0" })
+        Some(Self::in_folder(format!("{GROUPS}{path}").as_ref()))
+    }
+
+    /// That of a cgroup in the v2 hierarchy.
+    pub(super) fn in_folder(folder: &Path) -> Self {
+        Self { file: folder.join("cgroup.events"), frozen: "frozen 1", thawed: "frozen 0" }
+    }
+
+    /// Freezes or thaws such a cgroup, with all that are below it or come there later.
+    pub(super) async fn set(&self, frozen: bool) -> Result<(), Failure> {
+        let written = write(&self.file.with_file_name("cgroup.freeze"), u8::from(frozen));
+        written.map_err(|error| Failure::Missing(error.to_string()))?;
+        let taken_hold = async {
+            while frozen && !self.is_frozen() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(PAUSE, taken_hold).await.map_err(|_| Failure::Unknown(format!("it was not frozen within {PAUSE:?}")))
     }
 
     pub(super) fn is_frozen(&self) -> bool {

@@ -1,0 +1,55 @@
+"""The members of the tests' stack. The first argument names one."""
+
+import http.server
+import os
+import socket
+import sys
+import threading
+import time
+from pathlib import Path
+from urllib.request import urlopen
+
+NOTES = Path("/data/notes")
+BORN = time.time_ns()
+
+
+def answer(path: str, port: int) -> str:
+    if path == "/crash":
+        os._exit(3)
+    if path == "/born":
+        return str(BORN)
+    if port == 9000:
+        return "the second port"
+    if port == 80:
+        with urlopen(f"http://records:7000{path.removeprefix('/store')}") as store:
+            return f"{Path('/etc/greeting').read_text()} {os.environ['PIN']} {store.read().decode()}"
+    if path == "/add":
+        NOTES.write_text(NOTES.read_text() + "x")
+    return f"notes={len(NOTES.read_text())}"
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        text = answer(self.path, self.connection.getsockname()[1])
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+
+def serve(port: int) -> None:
+    http.server.ThreadingHTTPServer(("", port), Handler).serve_forever()
+
+
+socket.getfqdn = str
+member = sys.argv[1]
+print(member, "begins", flush=True)
+if member == "setup":
+    NOTES.touch()
+elif member == "store":
+    serve(7000)
+elif member == "web":
+    threading.Thread(target=serve, args=[9000], daemon=True).start()
+    serve(80)
+else:
+    NOTES.write_text("spoiled")
+    sys.exit(f"no such member, says {os.environ['PIN']}")
