@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Measures a stack of three beside the same file under Compose: its start, a repeat, and queries between its members.
 
-Needs root, Docker, `docker-compose` 2 or later, and images like Docker's own `postgres`, `redis` and `python`. The node has its
-default settings. A figure is the median of its rounds, in which the arms take turns. Each start is that of a new project with
-an empty database. Both arms have the images by then; the first deployment, which uploads them, has a row of its own.
+Needs root, Docker, `docker-compose` 2 or later, and images like Docker's own `postgres`, `redis` and `python`. The
+node has its default settings. A figure is the median of its rounds, in which the arms take turns. Each start is that of
+a new project with an empty database. Both arms have the images by then; the first deployment, which uploads them, has a
+row of its own.
 """
 
 import argparse
@@ -17,7 +18,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from statistics import median
 
-from agent import free_port, serving
+from agent import accepts, free_port, serving
 from hosting import environment
 from slow_starts import until
 from tables import print_table
@@ -139,6 +140,12 @@ def crowd(folder: Path, mesh: list[str], images: dict[str, str], count: int) -> 
     print(f"in {sum('PONG' in answer for answer in answers)} of {count} stacks, one member reaches the other")
 
 
+def await_end(api: int) -> None:
+    deadline = time.monotonic() + COMMAND_TIMEOUT_S
+    while accepts(api) and time.monotonic() < deadline:
+        time.sleep(0.5)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="a release build of embermesh")
@@ -155,6 +162,8 @@ def main() -> None:
         agent = ["env", "EMBERMESH_LOG=error", args.program, "agent", "--engine=docker", "--memory=8GiB", *options]
         stack.enter_context(serving([*agent, f"--ingress=127.0.0.1:{ingress}"], ingress))
         mesh = [args.program, f"--api=127.0.0.1:{api}"]
+        # Removing many stacks takes longer than `serving` waits for an agent.
+        stack.callback(await_end, api)
         stack.callback(run, *mesh, "leave", "--force")
         if args.count:
             crowd(folder, mesh, images, args.count)

@@ -535,7 +535,7 @@ mod tests {
 
     #[test]
     fn cached_files_are_not_held_but_files_in_memory_are_and_no_page_counts_twice() {
-        let stat = "cache 600\nrss 300\nshmem 100\nswap 7\ntotal_cache 1\n";
+        let stat = "cache 1\ntotal_cache 600\ntotal_rss 300\ntotal_shmem 100\ntotal_swap 7\n";
         let (_folder, v1) = controller(Version::V1, &[("memory.usage_in_bytes", "1000\n"), ("memory.stat", stat)]);
         assert_eq!(
             v1.usage().unwrap(),

@@ -86,8 +86,8 @@ async function deployment(namespace, service) {
     const { revisions } = await call(route`mesh/v1/namespaces/${namespace}/history/${service}`);
     Object.assign(read, { version, revisions });
   }
-  const { tcp, port, worker, always_on, release, release_timeout_ms = 300e3, stack, ports = [] } = exec.service ?? {};
-  const published = ports.filter((one) => one.published);
+  const { tcp, port, worker, always_on, release, release_timeout_ms = 300e3, stack } = exec.service ?? {};
+  const published = exec.service?.ports?.filter((one) => one.published) ?? [];
   const rows = read.revisions.map((one) => [one.revision, one.version, clock(one.updated_ms), one.changes.join(', ') || '–']);
   return [
     card('Deployment', null, facts({
