@@ -43,9 +43,9 @@ nextest_tool() {
     fi
 }
 
-# Debian 12 has only Compose 1.
+# Debian 12 has only Compose 1. That of conda-forge calls its version `dev`.
 compose_tool() {
-    [[ $(docker-compose version --short 2> /dev/null) =~ ^[2-9] ]] && return
+    [[ $(docker-compose version --short 2> /dev/null) =~ ^([2-9]|dev) ]] && return
     micromamba create --yes --quiet --prefix "$PWD/target/lint/compose-env" --channel conda-forge docker-compose > /dev/null
     mkdir -p target/lint/compose/bin
     ln -sf ../../compose-env/bin/docker-compose target/lint/compose/bin

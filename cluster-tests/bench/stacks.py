@@ -2,9 +2,10 @@
 """Measures a stack of three beside the same file under Compose: its start, a repeat, and queries between its members.
 
 Needs root, Docker, `docker-compose` 2 or later, and images like Docker's own `postgres`, `redis` and `python`. The
-node has its default settings. A figure is the median of its rounds, in which the arms take turns. Each start is that of
-a new project with an empty database. Both arms have the images by then; the first deployment, which uploads them, has a
-row of its own.
+node has 8 GiB, and otherwise its default settings. A figure is the median of its rounds, in which the arms take turns.
+Each start is that of a new project with an empty database. Both arms have the images by then, and the command remembers
+their upload. The first deployment, which uploads them, has a row of its own.
+
 """
 
 import argparse

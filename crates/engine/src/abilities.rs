@@ -39,8 +39,8 @@ pub trait Preparation: Send + Sync {
 pub trait Services: Send + Sync {
     /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
     ///
-    /// The request has a path and a `Host` header, and in its extensions an [`Endpoint`] unless it is for the main port. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
-    /// or the response's body hangs up on the program.
+    /// The request has a path and a `Host` header, and in its extensions an [`Endpoint`] unless it is for the main port.
+    /// A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future or the response's body hangs up on the program.
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError>;
 
     /// Opens a connection to a TCP service, or to that port of any service. The caller sets the deadline.

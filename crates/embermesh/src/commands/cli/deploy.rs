@@ -31,7 +31,7 @@ Examples:
   embermesh deploy . --exclude '*.sql' --list
   embermesh deploy ./api --run 'uvicorn app:app --port $PORT' --host api.example.org --public
   embermesh deploy shop --image shop:3 --port 8080
-  embermesh deploy ./gitea/compose.yml --host git.example.org --publish 2222";
+  embermesh deploy ./gitea/compose.yml --host git.example.org --publish 2222:server:22";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = DEPLOY_EXAMPLES, mut_arg("sequence", |arg| arg.hide(true)))]

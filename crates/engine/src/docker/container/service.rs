@@ -218,10 +218,11 @@ impl Container {
             // Docker resumes a paused container for its stop, but does not know that the members are frozen.
             if let Some(freezer) = container.freezer_of_stack()
                 && signal == Some(libc::SIGTERM)
-                && !container.lacks_lease()
             {
                 let _no_copy_runs = container.pausing.lock().await;
-                freezer.set(false).await.ok();
+                if !container.lacks_lease() {
+                    freezer.set(false).await.ok();
+                }
             }
             let Some((server, first)) = container.server.as_ref().zip(container.first_process.get()) else { return };
             if container.removal.is_cancelled() || signal != Some(first.stop_signal as i32) {
