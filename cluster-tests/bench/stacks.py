@@ -5,7 +5,6 @@ Needs root, Docker, `docker-compose` 2 or later, and images like Docker's own `p
 node has 8 GiB, and otherwise its default settings. A figure is the median of its rounds, in which the arms take turns.
 Each start is that of a new project with an empty database. Both arms have the images by then, and the command remembers
 their upload. The first deployment, which uploads them, has a row of its own.
-
 """
 
 import argparse

@@ -11,6 +11,7 @@ from urllib.request import urlopen
 
 NOTES = Path("/data/notes")
 BORN = time.time_ns()
+WAS_CHECKED = Path("/data/checked").exists()
 
 
 def answer(path: str, port: int) -> str:
@@ -18,6 +19,8 @@ def answer(path: str, port: int) -> str:
         os._exit(3)
     if path == "/born":
         return str(BORN)
+    if path == "/waited":
+        return str(WAS_CHECKED)
     if port == 9000:
         return "the second port"
     if port == 80:

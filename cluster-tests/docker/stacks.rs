@@ -14,14 +14,14 @@ services:
     command: web
     environment: {PIN: "${PIN}"}
     ports: [80, 9000]
-    volumes: ["./app.py:/app.py:ro", "./greeting:/etc/greeting"]
+    volumes: ["./app.py:/app.py:ro", "./greeting:/etc/greeting", "notes:/data:ro"]
     depends_on: {store: {condition: service_healthy}}
   store:
     <<: *python
     command: store
     networks: {default: {aliases: [records]}}
     volumes: ["./app.py:/app.py:ro", "notes:/data"]
-    healthcheck: {test: [CMD, cat, /data/notes], interval: 1s}
+    healthcheck: {test: [CMD, sh, -c, 'echo > /data/checked'], interval: 1s}
     depends_on: {setup: {condition: service_completed_successfully}}
   setup:
     <<: *python
@@ -56,6 +56,7 @@ fn a_stack_serves_at_each_node_and_keeps_its_data_through_a_failed_trial_an_upda
     let said = user.types(0, "embermesh deploy shop/compose.yml --prefer node=n1");
     expect_words(&said, &["started on n1", "web-9000.shop.guest.localhost"]);
     assert_eq!(visit(&mesh, 2, "", "/add"), "hello top$ecret notes=1");
+    assert_eq!(visit(&mesh, 2, "", "/waited"), "True", "it has begun after the store's health check");
     assert_eq!(visit(&mesh, 2, "web-9000.", "/"), "the second port");
     assert_eq!(user.types(0, "embermesh --api $n2 exec shop/store -- cat /data/notes"), "x");
     let lines = user.types(0, "embermesh action logs shop/setup");
@@ -68,8 +69,12 @@ fn a_stack_serves_at_each_node_and_keeps_its_data_through_a_failed_trial_an_upda
     assert!(said.contains("unchanged") && !said.contains("taking"), "{said}");
     mesh.agent(1).kill_and_restart();
     let user = User::of(&mesh);
+    let first_store = visit(&mesh, 1, "", "/store/born");
+    expect_words(&first_store, &["hello"]);
     visit(&mesh, 1, "", "/store/crash");
+
     until("the member that has crashed is back", || visit(&mesh, 1, "", "/").ends_with("notes=1"));
+    assert_ne!(visit(&mesh, 1, "", "/store/born"), first_store, "it has really crashed");
     assert_eq!(visit(&mesh, 1, "", "/born"), born, "the others have outlived that, and the agent");
 
     let said = user.types(1, "SETUP=other embermesh deploy shop/compose.yml");

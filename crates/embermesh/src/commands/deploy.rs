@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 pub(super) use self::image::copy_upload;
+pub(super) use self::image::docker;
 use self::image::{Terms, Uploaded};
 use self::install::{Installer, Platform};
 use self::reach::Reach;

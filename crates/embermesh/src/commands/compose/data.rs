@@ -18,6 +18,7 @@ use super::files::{holds_project, is_private_folder};
 use super::{Project, QUERY};
 use crate::commands::CommandError;
 use crate::commands::bundle::large_file;
+use crate::commands::deploy::docker;
 use crate::commands::folder::{apart, unusable};
 
 /// Sixty members may take ten minutes each, but they stop side by side.
@@ -68,8 +69,7 @@ impl Project {
                     "the service {name} has no container here: run `docker compose create` first"
                 ))
             })?;
-            let id = container.clone();
-            let Container { name: known_as, mounts } = apart(move || inspect(&id)).await.map_err(unusable)?;
+            let Container { name: known_as, mounts } = inspect(&container).await.map_err(unusable)?;
             data.containers.push(known_as.trim_prefix('/').to_owned());
             let mounted = Vec::from_iter(mounts.iter().map(|mount| mount.destination.clone()));
             for Mount { kind, destination: path } in mounts {
@@ -104,9 +104,9 @@ impl Project {
     }
 }
 
-fn inspect(container: &str) -> io::Result<Container> {
-    let ended = Command::new("docker").args(["container", "inspect", container]).stderr(Stdio::inherit()).output()?;
-    let [container] = serde_json::from_slice(&ended.stdout)?;
+async fn inspect(container: &str) -> io::Result<Container> {
+    let said = docker(&["container", "inspect", container], Stdio::piped(), QUERY).await?;
+    let [container] = serde_json::from_slice(&said)?;
     Ok(container)
 }
 

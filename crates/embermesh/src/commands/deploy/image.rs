@@ -226,7 +226,7 @@ fn by_name(name: &str, why: &str, output: &mut Output<'_>) -> Option<Uploaded> {
     None
 }
 
-async fn docker(args: &[&str], stdout: Stdio, patience: Duration) -> io::Result<Vec<u8>> {
+pub(in crate::commands) async fn docker(args: &[&str], stdout: Stdio, patience: Duration) -> io::Result<Vec<u8>> {
     let failed = |why: String| io::Error::other(format!("`docker {}` {why}", args[0]));
     let mut command = Command::new("docker");
     command.args(args).stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped()).kill_on_drop(true);
