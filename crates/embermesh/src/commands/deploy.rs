@@ -28,6 +28,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+pub(super) use self::image::Pull;
 pub(super) use self::image::copy_upload;
 pub(super) use self::image::docker;
 use self::image::{Terms, Uploaded};

@@ -185,6 +185,12 @@ impl Member {
         self.stop_grace_period_ms.unwrap_or(USUAL_STOP_TIMEOUT_MS)
     }
 
+    /// Those of the stack's bundle that it mounts.
+    pub fn entries(&self) -> impl Iterator<Item = &String> {
+        let contents = self.mounts.values().map(|mount| &mount.content);
+        contents.filter_map(|content| if let Content::Shipped(entry) = content { Some(entry) } else { None })
+    }
+
     pub(super) fn texts_mut(&mut self) -> impl Iterator<Item = &mut Text> {
         let words = self.entrypoint.iter_mut().chain(&mut self.command).flatten().chain(&mut self.healthcheck.test);
         words.chain(self.environment.values_mut())

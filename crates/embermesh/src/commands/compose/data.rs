@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Seek as _};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -19,10 +21,12 @@ use super::{Project, QUERY};
 use crate::commands::CommandError;
 use crate::commands::bundle::large_file;
 use crate::commands::deploy::docker;
-use crate::commands::folder::{apart, unusable};
+use crate::commands::folder::{apart, has_mesh_keys, unusable};
 
 /// Sixty members may take ten minutes each, but they stop side by side.
 const STOP: Duration = Duration::from_hours(1);
+/// `docker cp` is given up when it has sent nothing for so long.
+const SILENCE: Duration = Duration::from_mins(5);
 
 /// What `docker inspect` says.
 #[derive(Deserialize)]
@@ -30,6 +34,8 @@ const STOP: Duration = Duration::from_hours(1);
 struct Mount {
     #[serde(rename = "Type")]
     kind: String,
+    #[serde(default)]
+    source: PathBuf,
     destination: PathBuf,
 }
 
@@ -54,6 +60,8 @@ pub(in crate::commands) struct Data {
 struct Origin {
     container: String,
     path: PathBuf,
+    /// The folder of a bind mount.
+    source: Option<PathBuf>,
     /// All mounts of that container.
     mounted: Vec<PathBuf>,
 }
@@ -72,7 +80,7 @@ impl Project {
             let Container { name: known_as, mounts } = inspect(&container).await.map_err(unusable)?;
             data.containers.push(known_as.trim_prefix('/').to_owned());
             let mounted = Vec::from_iter(mounts.iter().map(|mount| mount.destination.clone()));
-            for Mount { kind, destination: path } in mounts {
+            for Mount { kind, source, destination: path } in mounts {
                 let shown = path.to_string_lossy();
                 let place = match member.mounts.get(&*shown) {
                     Some(mount) => mount.kept.clone(),
@@ -82,6 +90,7 @@ impl Project {
                     data.origins.entry(place.into()).or_insert(Origin {
                         container: container.clone(),
                         path,
+                        source: (kind == "bind").then_some(source),
                         mounted: mounted.clone(),
                     });
                 }
@@ -125,14 +134,23 @@ fn tar_of(origins: &BTreeMap<PathBuf, Origin>) -> io::Result<File> {
     }
     for (place, origin) in origins {
         let source = format!("{}:{}", origin.container, origin.path.display());
-        let mut copy =
-            Command::new("docker").args(["cp", "--follow-link", &source, "-"]).stdout(Stdio::piped()).spawn()?;
-        let mut files = copy.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        // A pipe has no timeout.
+        let (mut files, its_end) = UnixStream::pair()?;
+        files.set_read_timeout(Some(SILENCE))?;
+        let mut copy = Command::new("docker")
+            .args(["cp", "--follow-link", &source, "-"])
+            .stdout(OwnedFd::from(its_end))
+            .spawn()?;
         let appended =
             append(&mut archive, &mut files, place, origins).and_then(|()| io::copy(&mut files, &mut io::sink()));
-        drop(files);
+        if appended.is_err() {
+            copy.kill()?;
+        }
         let status = copy.wait()?;
-        appended?;
+        appended.map_err(|error| match error.kind() {
+            io::ErrorKind::WouldBlock => io::Error::other(format!("`docker cp` has sent nothing for {SILENCE:?}")),
+            _ => error,
+        })?;
         if !status.success() {
             return Err(io::Error::other(format!("`docker cp` has failed for {}", origin.path.display())));
         }
@@ -141,7 +159,8 @@ fn tar_of(origins: &BTreeMap<PathBuf, Origin>) -> io::Result<File> {
     file.rewind().map(|()| file)
 }
 
-/// Leaves out what belongs to another mount of the container, or to another place, and what is private in the project's folder.
+/// Leaves out what belongs to another mount of the container, or to another place, keys of a mesh, and what is private in the
+/// project's folder.
 fn append(
     to: &mut tar::Builder<impl io::Write>,
     from: impl io::Read,
@@ -151,13 +170,18 @@ fn append(
     let origin = &origins[place];
     let inner_mounts = origin.mounted.iter().filter_map(|other| other.strip_prefix(&origin.path).ok());
     let inner_places = origins.keys().filter_map(|other| other.strip_prefix(place).ok());
-    let foreign = Vec::from_iter(inner_mounts.chain(inner_places).filter(|below| !below.as_os_str().is_empty()));
+    let mut left_out = Vec::from_iter(inner_mounts.chain(inner_places).map(Path::to_owned));
+    left_out.retain(|below| !below.as_os_str().is_empty());
     let without_top = |path: &Path| PathBuf::from_iter(path.iter().skip(1));
     let in_place = |below: &Path| PathBuf::from_iter(place.iter().chain(below));
     for entry in tar::Archive::new(from).entries()? {
         let entry = entry?;
         let (below, mut header) = (without_top(&entry.path()?), entry.header().clone());
-        if foreign.iter().any(|foreign| below.starts_with(foreign))
+        let here = origin.source.as_ref().map(|source| source.join(&below));
+        if here.is_some_and(|here| here.symlink_metadata().is_ok_and(|about| has_mesh_keys(&here, &about))) {
+            left_out.push(below.clone());
+        }
+        if left_out.iter().any(|other| below.starts_with(other))
             || holds_project(place) && below.ancestors().any(is_private_folder)
         {
             continue;

@@ -7,20 +7,17 @@ use std::sync::Arc;
 
 use embermesh_types::stack::{Restart, Stack, Text, VOLUMES};
 
-use super::config::Config;
+use super::config::{Config, Service};
 use super::files::Files;
 use super::member;
 use super::mounts::{self, Mounts};
 use super::ports::{self, Offer};
 use crate::commands::bundle::Bundle;
-
+use crate::commands::deploy::Pull;
 use crate::commands::folder::apart;
 
 /// A variable with such a word in its name is a secret, even if the file has its value.
 const SECRET_WORDS: [&str; 5] = ["PASS", "SECRET", "TOKEN", "KEY", "CREDENTIAL"];
-
-/// The other values of `pull_policy` renew an image, at least now and then.
-const KEEPS_IMAGE: [&str; 4] = ["build", "if_not_present", "missing", "never"];
 
 pub(in crate::commands) struct Plan {
     /// The project's.
@@ -30,8 +27,8 @@ pub(in crate::commands) struct Plan {
     pub(in crate::commands) offers: Vec<Offer>,
     /// The members whose images are built on this machine.
     pub(in crate::commands) built: BTreeSet<String>,
-    /// The images that are pulled anew for each deployment.
-    pub(in crate::commands) always_pulled: BTreeSet<String>,
+    /// By image.
+    pub(in crate::commands) pulls: BTreeMap<String, Pull>,
     /// Each as `MEMBER: KEY: why`.
     pub(in crate::commands) refusals: Vec<String>,
     pub(in crate::commands) notes: Vec<String>,
@@ -59,13 +56,18 @@ pub(super) struct Remarks<'a> {
 impl Plan {
     /// Blocks.
     pub(super) fn of(mut config: Config, source: &Source) -> io::Result<Self> {
-        config.services.retain(|_, service| service.deploy.replicas.or(service.scale) != Some(0));
+        let (mut refusals, mut notes, mut offers) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, _) in
+            config.services.extract_if(.., |_, service| service.deploy.replicas.or(service.scale) == Some(0))
+        {
+            Remarks { part: &name, refusals: &mut refusals, notes: &mut notes }
+                .note("replicas", "is 0, so it is left out");
+        }
         if config.services.is_empty() {
             return Err(io::Error::other(
                 "the file has no service to run: add one, or give the --profile of those that it has",
             ));
         }
-        let (mut refusals, mut notes, mut offers) = (Vec::new(), Vec::new(), Vec::new());
         let (mut stack, mut files) = (Stack::default(), Files::new(mounts::binds(&config)));
         for name in config.services.keys() {
             let remarks = &mut Remarks { part: name, refusals: &mut refusals, notes: &mut notes };
@@ -85,15 +87,13 @@ impl Plan {
         stack.secret_files = std::mem::take(&mut files.secret_files);
         let files_to_come = (!files.is_empty()).then(Default::default);
         refusals.extend(Stack { files: files_to_come, ..stack.clone() }.faults());
-        let with = |is_meant: fn(&super::config::Service) -> bool| {
-            config.services.iter().filter(move |(_, it)| is_meant(it)).map(|(name, _)| name)
-        };
-        let always_pulled = with(|it| {
-            it.build.is_none() && it.pull_policy.as_deref().is_some_and(|policy| !KEEPS_IMAGE.contains(&policy))
-        });
-        let always_pulled = always_pulled.map(|name| stack.members[name].image.clone()).collect();
-        let built = with(|it| it.build.is_some()).cloned().collect();
-        Ok(Self { name: config.name, stack, offers, built, always_pulled, refusals, notes, files: Arc::new(files) })
+        let mut pulls = BTreeMap::new();
+        for (name, service) in &config.services {
+            let pull = pulls.entry(stack.members[name].image.clone()).or_insert(Pull::Never);
+            *pull = pull_of(service).max(*pull);
+        }
+        let built = config.services.iter().filter(|(_, it)| it.build.is_some()).map(|(name, _)| name.clone()).collect();
+        Ok(Self { name: config.name, stack, offers, built, pulls, refusals, notes, files: Arc::new(files) })
     }
 
     /// `None` if it ships no files.
@@ -189,6 +189,16 @@ impl Remarks<'_> {
 
     pub(super) fn note(&mut self, key: &str, what: &str) {
         self.notes.push(format!("{}: {key}: {what}", self.part));
+    }
+}
+
+fn pull_of(service: &Service) -> Pull {
+    match service.pull_policy.as_deref() {
+        _ if service.build.is_some() => Pull::Missing,
+        Some("never") => Pull::Never,
+        None | Some("build" | "if_not_present" | "missing") => Pull::Missing,
+        // Such as `daily`.
+        Some(_) => Pull::Always,
     }
 }
 

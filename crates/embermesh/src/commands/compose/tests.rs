@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::plan::Source;
 use super::*;
+use crate::commands::deploy::Pull;
 
 /// A project's folder with these files.
 fn folder(files: &[(&str, &str)]) -> TempDir {
@@ -165,4 +166,20 @@ fn the_apps_own_web_port_is_the_main_one() {
     let offers = plan(services).offers;
     assert_eq!(Vec::from_iter(offers.iter().map(|offer| offer.is_web)), [false, true, false, true]);
     assert_eq!(main_among(&offers).unwrap().at.to_string(), "d:3456");
+}
+
+#[test]
+fn a_service_without_replicas_is_left_out_with_a_note() {
+    let plan = plan(json!({"web": {"image": "a"}, "off": {"image": "a", "deploy": {"replicas": 0}}}));
+    assert_eq!((plan.stack.names(), plan.notes), ("web".into(), vec!["off: replicas: is 0, so it is left out".into()]));
+}
+
+#[test]
+fn an_image_is_pulled_as_its_most_eager_member_says() {
+    let with = |image: &str, policy: Value| json!({"image": image, "pull_policy": policy});
+    let services = [("a", json!("never")), ("b", json!("never")), ("b", json!(null)), ("c", json!("daily"))];
+    let services =
+        services.into_iter().enumerate().map(|(nth, (image, policy))| (format!("m{nth}"), with(image, policy)));
+    let pulls = plan(Value::Object(services.collect())).pulls;
+    assert_eq!(Vec::from_iter(pulls.into_values()), [Pull::Never, Pull::Missing, Pull::Always]);
 }

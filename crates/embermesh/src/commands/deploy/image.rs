@@ -45,10 +45,19 @@ pub(super) struct Uploaded {
 /// How an image is taken.
 #[derive(Default)]
 pub(super) struct Terms<'a> {
-    /// An image that this machine has is not pulled again, as with Compose.
-    pub(super) keeps_local: bool,
+    pub(super) pull: Pull,
     /// Earlier ones, which the namespace may still have.
     pub(super) uploads: &'a [Upload],
+}
+
+/// When the user's Docker pulls an image.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::commands) enum Pull {
+    Never,
+    Missing,
+    /// Also to renew one that it has pulled before.
+    #[default]
+    Always,
 }
 
 /// What `docker image inspect` says.
@@ -74,8 +83,13 @@ pub(super) async fn upload(
     output: &mut Output<'_>,
 ) -> Result<Option<Uploaded>, CommandError> {
     let Support { archs } = client.get("/mesh/v1/image-support").await?.parse()?;
-    let local = match Local::obtain(name, &archs, terms.keeps_local, output).await {
+    let local = match Local::obtain(name, &archs, terms.pull, output).await {
         Ok(local) => local,
+        Err(why) if terms.pull == Pull::Never => {
+            return Err(CommandError::Input(format!(
+                "image `{name}` has `pull_policy: never`, and your Docker can't give it: {why}. Build or load it first"
+            )));
+        }
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
     };
     let exposed = local.config["ExposedPorts"].as_object().into_iter().flat_map(|ports| ports.keys());
@@ -140,18 +154,14 @@ impl Uploaded {
 
 impl Local {
     /// Finds or pulls the image, for one of these processors.
-    async fn obtain(
-        name: &str,
-        archs: &BTreeSet<String>,
-        keeps_local: bool,
-        output: &mut Output<'_>,
-    ) -> io::Result<Self> {
+    async fn obtain(name: &str, archs: &BTreeSet<String>, pull: Pull, output: &mut Output<'_>) -> io::Result<Self> {
         let arch = archs.get(std::env::consts::ARCH).or(archs.first());
         let arch = arch.ok_or_else(|| io::Error::other("no live node runs Docker"))?;
         let platform = platform_option(arch);
         docker(&["version"], Stdio::null(), QUERY).await?;
         let local = match Self::inspect(name, None).await {
-            Ok(local) if keeps_local || name.contains('@') || !local.was_pulled() => local,
+            Ok(local) if pull != Pull::Always || name.contains('@') || !local.was_pulled() => local,
+            Err(error) if pull == Pull::Never => return Err(error),
             present => {
                 output.remark(&format!("note: pulling `{name}` with your Docker"));
                 match (docker(&["pull", &platform, "--", name], Stdio::null(), TRANSFER).await, present) {

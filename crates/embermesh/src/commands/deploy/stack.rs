@@ -9,7 +9,7 @@ use embermesh_types::bundle::BundleRef;
 use embermesh_types::deploy_api::Deployed;
 use embermesh_types::ports::Endpoint;
 use embermesh_types::service::{Service, Workload};
-use embermesh_types::stack::{Content, Stack, VOLUME_PATH};
+use embermesh_types::stack::{Member, Stack, VOLUME_PATH};
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -62,19 +62,20 @@ impl Compose {
         )))
     }
 
-    /// `typed` are the values of `--port`, now or earlier.
+    /// `origin` has the values of `--port` and `--worker`, now or earlier.
     fn service(
         &self,
         args: &DeployArgs,
         stack: Stack,
-        typed: &[Endpoint],
+        origin: &Origin,
         old: &Service,
     ) -> Result<Service, CommandError> {
+        let typed = &origin.ports;
         let (given, offers) = (&args.service, &self.plan.offers[..]);
         let mut old = old.clone();
         old.volume.get_or_insert_default().paths = vec![VOLUME_PATH.to_owned()];
         let mut service = Service { run: given.run.clone(), image_run: None, ..with_options(given, &old)? };
-        let guess = guess_main(offers, &old).filter(|_| given.worker != Some(true));
+        let guess = guess_main(offers, &old).filter(|_| !origin.worker);
         if let Some(guess) =
             guess.filter(|it| typed.is_empty() && service.public && old.main_endpoint().as_ref() != Some(&it.at))
             && (guess.is_of_helper || old.main_endpoint().is_some_and(|old| old.member != guess.at.member))
@@ -86,6 +87,7 @@ impl Compose {
         }
         let main = typed.first().or(guess.map(|offer| &offer.at));
         let is_tcp = match typed.first() {
+            _ if given.port.is_empty() && main.is_some() && main == old.main_endpoint().as_ref() => old.tcp,
             Some(_) if given.port.is_empty() => old.tcp,
             Some(typed) => offers.iter().any(|it| !it.is_web && it.at.port == typed.port),
             None => guess.is_some_and(|offer| !offer.is_web),
@@ -102,9 +104,21 @@ impl Compose {
         Ok(service)
     }
 
+    /// Those of the `earlier` deployment hold until others are given, and its ports as long as their members are there.
+    fn typed_options(&self, args: &DeployArgs, earlier: Origin) -> Origin {
+        let given = &args.service;
+        let worker = given.worker.unwrap_or(earlier.worker && given.port.is_empty());
+        let mut ports = earlier.ports;
+        ports.retain(|at| at.member.as_ref().is_none_or(|member| self.plan.stack.members.contains_key(member)));
+        if !given.port.is_empty() || worker {
+            ports = given.port.iter().flatten().cloned().collect();
+        }
+        Origin { worker, ports, ..Origin::default() }
+    }
+
     /// Before its files are uploaded.
-    fn planned_service(&self, args: &DeployArgs, typed: &[Endpoint], old: &Service) -> Result<Service, CommandError> {
-        self.service(args, Stack { files: Some(BundleRef::default()), ..self.plan.stack.clone() }, typed, old)
+    fn planned_service(&self, args: &DeployArgs, origin: &Origin, old: &Service) -> Result<Service, CommandError> {
+        self.service(args, Stack { files: Some(BundleRef::default()), ..self.plan.stack.clone() }, origin, old)
     }
 
     /// Each port of the file or of an option, with who reaches it.
@@ -147,11 +161,7 @@ pub(in crate::commands) async fn show_plan(args: &DeployArgs, output: &mut Outpu
     }
     let compose = Compose::read(args, output).await?;
     let (plan, name) = (&compose.plan, args.name.clone().map_or_else(|| compose.name(), Ok)?);
-    let service = compose.planned_service(
-        args,
-        &Vec::from_iter(args.service.port.iter().flatten().cloned()),
-        &Service::default(),
-    );
+    let service = compose.planned_service(args, &compose.typed_options(args, Origin::default()), &Service::default());
     let ports = service.as_ref().map(|service| compose.port_rows(service, &name)).unwrap_or_default();
     let (members, data) = (plan.member_rows(), plan.data_rows());
     let json =
@@ -171,14 +181,10 @@ impl Deployment<'_> {
     pub(super) async fn deploy_stack(&self, compose: &Compose, output: &mut Output<'_>) -> Result<Exit, CommandError> {
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
         // Building and uploading take long, so all that can be wrong is found first.
-        self.check_replaced(&before)?;
+        self.check_replaced(compose, &before)?;
         self.tell_of_other_project(&before, output);
         let old = service_in(&before);
-        compose.planned_service(self.args, &self.typed_ports(compose, &before), &old)?;
-        old.stack
-            .iter()
-            .filter(|_| !self.args.force)
-            .try_for_each(|old| check_keeps_places(old, &compose.plan.stack))?;
+        compose.planned_service(self.args, &compose.typed_options(self.args, origin_in(&before)), &old)?;
         if !compose.plan.built.is_empty() {
             compose.project.build(&compose.plan.built).await?;
         }
@@ -206,7 +212,7 @@ impl Deployment<'_> {
             stack.members.iter_mut().filter(|(name, _)| !self.args.no_upload || plan.built.contains(*name))
         {
             if !images.contains_key(&member.image) {
-                let terms = Terms { keeps_local: !plan.always_pulled.contains(&member.image), uploads };
+                let terms = Terms { pull: plan.pulls[&member.image], uploads };
                 let uploaded = image::upload(self.client, namespace, &member.image, terms, output).await?;
                 images.insert(member.image.clone(), uploaded);
             }
@@ -232,12 +238,12 @@ impl Deployment<'_> {
     async fn send_stack(&self, compose: &Compose, stack: Stack, output: &mut Output<'_>) -> Result<Exit, CommandError> {
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
-        self.check_replaced(&before)?;
-        let (old, ports) = (service_in(&before), self.typed_ports(compose, &before));
-        let service = compose.service(self.args, stack, &ports, &old)?;
+        self.check_replaced(compose, &before)?;
+        let (old, typed) = (service_in(&before), compose.typed_options(self.args, origin_in(&before)));
+        let service = compose.service(self.args, stack, &typed, &old)?;
         change.exec = Some(code::service_exec(json!(service), None, None)?);
         let project = self.project(&before).unwrap_or_default();
-        change.metadata.annotate(DEPLOYED_FROM, &Origin { project, ports, ..Origin::default() });
+        change.metadata.annotate(DEPLOYED_FROM, &Origin { project, ..typed });
         let answer = release::with_output(self.send(&change, Duration::ZERO), self.client, &self.name, output).await?;
         let deployed = answer.parse::<Deployed>().ok();
         let is_changed = deployed.as_ref().is_some_and(|deployed| deployed.outcome != "unchanged");
@@ -250,23 +256,16 @@ impl Deployment<'_> {
         shown
     }
 
-    /// Those of an earlier deployment hold as long as their members are there.
-    fn typed_ports(&self, compose: &Compose, before: &Before) -> Vec<Endpoint> {
-        if !self.args.service.port.is_empty() || self.args.service.worker == Some(true) {
-            return self.args.service.port.iter().flatten().cloned().collect();
-        }
-        let mut earlier = Origin::among(&before.annotations).unwrap_or_default().ports;
-        earlier.retain(|at| at.member.as_ref().is_none_or(|member| compose.plan.stack.members.contains_key(member)));
-        earlier
-    }
-
-    fn check_replaced(&self, before: &Before) -> Result<(), CommandError> {
+    fn check_replaced(&self, compose: &Compose, before: &Before) -> Result<(), CommandError> {
         let name = &self.name;
         if before.exec.is_object() && !before.exec["service"]["stack"].is_object() && self.args.name.is_none() {
             return Err(CommandError::Conflict(format!(
                 "the action {name} exists, and this would turn it into a stack, so nothing was changed. To run both, choose another \
                  name with --name. To replace it, add --name {name}"
             )));
+        }
+        if let Some(old) = service_in(before).stack.filter(|_| !self.args.force) {
+            check_keeps_places(&old, &compose.plan.stack)?;
         }
         self.check_project(before)
     }
@@ -319,12 +318,16 @@ fn check_keeps_places(old: &Stack, new: &Stack) -> Result<(), CommandError> {
 }
 
 fn entries_of(stack: &Stack) -> BTreeSet<&String> {
-    let mounts = stack.members.values().flat_map(|member| member.mounts.values());
-    mounts.filter_map(|mount| if let Content::Shipped(entry) = &mount.content { Some(entry) } else { None }).collect()
+    stack.members.values().flat_map(Member::entries).collect()
 }
 
 fn service_in(before: &Before) -> Service {
     Service::deserialize(&before.exec["service"]).unwrap_or_default()
+}
+
+/// Only that of a stack counts.
+fn origin_in(before: &Before) -> Origin {
+    Origin::among(&before.annotations).filter(|_| service_in(before).stack.is_some()).unwrap_or_default()
 }
 
 fn tell_of_no_port(service: &Service, output: &mut Output<'_>) {
