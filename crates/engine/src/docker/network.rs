@@ -12,7 +12,7 @@ use bollard::models::{Network, NetworkCreateRequest};
 use embermesh_host::data_dir::lock_on_host;
 use ipnet::{IpNet, Ipv6Net};
 
-use super::api::{Api, Failure, QUERY_TIMEOUT};
+use super::api::{Api, CHANGE, Failure, QUERY_TIMEOUT};
 use super::labels::NETWORK;
 use crate::EngineError;
 
@@ -38,7 +38,7 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
         labels: label(NETWORK, "true"),
         ..NetworkCreateRequest::default()
     };
-    let made = api.within(QUERY_TIMEOUT, api.docker().create_network(request)).await.map_err(|failure| {
+    let made = api.within(CHANGE, api.docker().create_network(request)).await.map_err(|failure| {
         EngineError::Refused(format!(
             "the network `{name}` for images that serve TCP can't be made: {failure}; make it with `docker network \
              create -o {ICC}=false {name}`, or name another with docker.network"
