@@ -2,6 +2,7 @@
 
 import http.server
 import os
+import signal
 import socket
 import sys
 import threading
@@ -11,10 +12,19 @@ from urllib.request import urlopen
 
 NOTES = Path("/data/notes")
 BORN = time.time_ns()
+DUMP = Path("/dump/count")
+counted = int(DUMP.read_text()) if DUMP.exists() else 0
 WAS_CHECKED = Path("/data/checked").exists()
 
 
 def answer(path: str, port: int) -> str:
+    global counted
+    if path.startswith("/at/"):
+        with urlopen(f"http://{path.removeprefix('/at/')}") as other:
+            return str(other.read().decode())
+    if path == "/count":
+        counted += 1
+        return str(counted)
     if path == "/crash":
         os._exit(3)
     if path == "/born":
@@ -43,6 +53,11 @@ def serve(port: int) -> None:
     http.server.ThreadingHTTPServer(("", port), Handler).serve_forever()
 
 
+def dump(*_: object) -> None:
+    DUMP.write_text(str(counted))
+    os._exit(0)
+
+
 socket.getfqdn = str
 member = sys.argv[1]
 print(member, "begins", flush=True)
@@ -50,6 +65,16 @@ if member == "setup":
     NOTES.touch()
 elif member == "store":
     serve(7000)
+elif member == "postgres":
+    Path("/proc/self/comm").write_text(member)
+    NOTES.touch()
+    serve(7000)
+elif member == "redis":
+    signal.signal(signal.SIGTERM, dump)
+    serve(7000)
+elif member == "migration":
+    urlopen("http://records:7000/add").close()
+    sys.exit("it fails half-way")
 elif member == "web":
     threading.Thread(target=serve, args=[9000], daemon=True).start()
     serve(80)

@@ -15,7 +15,7 @@ use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
 use crate::files::{Disks, Footprint};
-use crate::service::{Body, VolumeSpec, Work};
+use crate::service::{Body, Heir, VolumeSpec, Work};
 use crate::{ContainerSpec, EngineError, Found, HostSwap, NeededImages, UploadedImage};
 
 /// Starts a container's interpreter ahead of its code: as a stem cell, or while the node unpacks an archive.
@@ -65,11 +65,15 @@ pub trait Services: Send + Sync {
     /// `may_thaw`, which gives it its whole limit. Only `remove` may follow.
     async fn stop(&self, id: &str, may_thaw: bool);
 
+    /// Comes before a stack's `stop`. Its members that need no restart then stay, frozen, for the heir's `start`.
+    fn name_heir(&self, _id: &str, _heir: Heir) {}
+
     /// Does blocking work while no process of the container runs. Its requests stay open, and pauses and resumes wait.
     async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError>;
 
-    /// Removes the containers that have this volume and have outlived their agent.
-    async fn release_volume(&self, volume: &str) -> Result<(), EngineError>;
+    /// Removes the containers that have this volume and have outlived their agent, and the members that wait for another
+    /// revision than `heir`.
+    async fn release_volume(&self, volume: &str, heir: Option<&str>) -> Result<(), EngineError>;
 }
 
 /// Lets the kernel page containers out, under their [`SharedLimit`](crate::SharedLimit). All calls block.

@@ -24,7 +24,7 @@ pub(crate) use self::portions::Demand;
 use crate::docker::DockerEngine;
 use crate::files::{Disks, Footprint};
 use crate::process::ProcessEngine;
-use crate::service::{Body, VolumeSpec, Work};
+use crate::service::{Body, Heir, VolumeSpec, Work};
 use crate::shared_limit::Portion;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, Paged,
@@ -216,8 +216,12 @@ impl Services for BothEngines {
         self.owner_of(id).while_frozen(id, work).await
     }
 
-    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
-        self.docker.release_volume(volume).await.and(self.process.release_volume(volume).await)
+    fn name_heir(&self, id: &str, heir: Heir) {
+        self.owner_of(id).name_heir(id, heir);
+    }
+
+    async fn release_volume(&self, volume: &str, heir: Option<&str>) -> Result<(), EngineError> {
+        self.docker.release_volume(volume, heir).await.and(self.process.release_volume(volume, heir).await)
     }
 }
 

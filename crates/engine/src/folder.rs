@@ -12,7 +12,7 @@
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
-//! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
+//! ROOT/ID.binding   the revision of a container that began as a stem cell, or as an earlier revision of its stack (Docker engine)
 //! ROOT/ID.compressed  the pages of its start that lie in zswap
 //! ROOT/.PID.supervisor  where a supervisor awaits the next agent (process engine)
 //! ROOT/.absence     what passes between agents and their keepers (Docker engine)

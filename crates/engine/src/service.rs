@@ -42,6 +42,8 @@ use crate::process::volume_link;
 
 /// Begins a line in a service's output that says what its start is waiting for.
 pub const NOT_READY: &str = "embermesh: not ready yet: ";
+/// Begins a line that names the members which a deployment has not restarted.
+pub const RUN_ON: &str = "embermesh: not restarted: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
 pub(crate) const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
@@ -94,6 +96,15 @@ pub struct StackSpec {
     pub files: Option<Arc<dyn Bundle>>,
     /// Then all members have to come up. Otherwise the front serves what it can.
     pub is_trial: bool,
+}
+
+/// The revision whose trial follows a stack's container.
+#[derive(Debug, Clone)]
+pub struct Heir {
+    /// As in its [`ContainerSpec`](crate::ContainerSpec).
+    pub revision: String,
+    /// The members that it has just as they are.
+    pub unchanged: BTreeSet<String>,
 }
 
 /// The folders that outlive a service's container. The engine sees to it that no container of an earlier epoch still has them.

@@ -595,6 +595,9 @@ impl Containers {
                     "the container is killed while it is frozen, since another node may run the service",
                 );
             } else if let Some(services) = self.engine.services() {
+                if let Some(heir) = self.heir_of(&local) {
+                    services.name_heir(&local.id, heir);
+                }
                 services.stop(&local.id, removal.may_thaw).await;
             }
             // `service_logs` has these lines, so the agent's log is spared them.

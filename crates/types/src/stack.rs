@@ -10,6 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Not;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -136,6 +137,31 @@ impl Stack {
     pub fn stop_timeout_ms(&self) -> u64 {
         let longest = |step: Vec<&str>| step.iter().map(|name| self.members[*name].stop_timeout_ms()).max();
         self.order().into_iter().filter_map(longest).map(|ms| ms + STOP_STEP_MS).sum()
+    }
+
+    /// The member whose address and ports it has. That is usually itself.
+    pub fn network_owner<'a>(&'a self, member: &'a str) -> &'a str {
+        self.members.get(member).and_then(|it| it.network_of.as_deref()).unwrap_or(member)
+    }
+
+    /// The members that would be started just as in `before`. An image that only has a name may be another by now.
+    pub fn unchanged_since(&self, before: &Self) -> BTreeSet<String> {
+        // The firewall has the addresses of these for as long as the network lasts.
+        let [old_offline, new_offline] = [before, self].map(|stack| {
+            let offline = stack.members.iter().filter(|(_, member)| member.is_offline);
+            BTreeSet::from_iter(offline.map(|(name, _)| stack.network_owner(name)))
+        });
+        let is_unchanged = |(name, new): &(&String, &Member)| {
+            before.members.get(*name).is_some_and(|old| differences(old, new).is_empty())
+                && new.upload.is_some()
+                && self.secret_files_of(new).eq(before.secret_files_of(new))
+                && old_offline == new_offline
+        };
+        self.members.iter().filter(is_unchanged).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn secret_files_of(&self, member: &Member) -> impl Iterator<Item = (&String, &SecretFile)> {
+        self.secret_files.iter().filter(|(path, _)| member.entries().any(|entry| Path::new(path).starts_with(entry)))
     }
 
     /// What differs, in words and without values.

@@ -90,7 +90,7 @@ impl Shared {
         let paused = keeper::is_paused(listed)?;
         let stack = Cgroup::among(listed.labels.as_ref());
         let bound = || serde_json::from_slice(&fs::read(self.folder(&label).ok()?.binding()).ok()?).ok();
-        let (action, revision) = self.owner.serves(listed).or_else(bound)?;
+        let (action, revision) = bound().or_else(|| self.owner.serves(listed))?;
         let (namespace, action) = action.split_once('/')?;
         let docker_id = listed.id.clone()?;
         let record = Record::read(&self.folder(&label).ok()?);

@@ -64,6 +64,7 @@ use crate::{ContainerSpec, EngineError, Paged, Reply, call};
 use pausing::Pausing;
 
 pub(super) use pausing::reconcile_pause;
+pub(super) use stack::Estates;
 pub(super) use start::start_container;
 
 /// How long a cancelled start may take to finish: its longest engine call plus a margin.
@@ -74,7 +75,7 @@ const KILLED: i64 = 137;
 
 pub(super) struct Container {
     pub(super) id: Arc<str>,
-    /// The id given by the incarnation that created the container. The labels and the folder use this id.
+    /// The id under which it was created, before an adoption or a stack's update. The labels and the folder use this id.
     pub(super) label: Arc<str>,
     pub(super) account: Account,
     pub(super) allowance: Allowance,
@@ -137,7 +138,7 @@ impl Container {
             custom_image: spec.runtime.is_image(),
             has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
-            stack: Stack::of(spec, || Cgroup::new(engine, &spec.id)),
+            stack: Stack::of(spec, || Cgroup::new(engine, &spec.id)).map(Arc::new),
             is_one_off: spec.one_off().is_some(),
             lease: spec.lease().cloned(),
             terms: Terms::of(spec, &engine.config),
@@ -400,12 +401,19 @@ impl Container {
         first
     }
 
-    /// Kills the container and waits until it is completely removed.
-    pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
+    /// Kills the container and waits until it is completely removed, but for the members that a stack leaves to its heir.
+    pub(super) async fn remove(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
         self.removal.cancel();
         let given_up = timeout(CANCELLED_START_TIMEOUT, self.starting.lock()).await;
         let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
-        self.delete(engine).await
+        if Box::pin(self.bequeath(engine)).await { Ok(()) } else { self.delete(engine).await }
+    }
+
+    /// Tells a later agent which revision it runs, since labels can't change. No container outlives its host, so this needs no sync.
+    async fn store_binding(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        let binding = serde_json::json!([format!("{}/{}", spec.namespace, spec.action), spec.revision]);
+        let stored = tokio::fs::write(self.folder.binding(), binding.to_string()).await;
+        stored.map_err(|error| EngineError::Refused(format!("its binding can't be stored: {error}")))
     }
 
     async fn delete(&self, engine: &Shared) -> Result<(), EngineError> {

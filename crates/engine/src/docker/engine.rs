@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::adoption::Leftover;
 use super::api::{Api, Failure};
-use super::container::{self, Container};
+use super::container::{self, Container, Estates};
 use super::flavour::Flavour;
 use super::images::ImageStore;
 use super::isolation::Isolation;
@@ -44,7 +44,7 @@ use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::server::Server;
-use crate::service::{Body, VolumeSpec, Work, arrivals};
+use crate::service::{Body, Heir, VolumeSpec, Work, arrivals};
 use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
@@ -98,6 +98,7 @@ pub(super) struct Shared {
     pub(super) table: ContainerTable<Container>,
     /// Containers of earlier incarnations that are not yet adopted or discarded. Locked before the table.
     pub(super) leftovers: Mutex<Vec<Leftover>>,
+    pub(super) estates: Estates,
 }
 
 impl DockerEngine {
@@ -149,6 +150,7 @@ impl DockerEngine {
             networks_unlisted: AtomicBool::default(),
             table: ContainerTable::new(),
             leftovers: Mutex::default(),
+            estates: Estates::default(),
         });
         shared.try_refresh_blocked_subnets().await;
         let (keeper, absence) = shared.start_keeper().await.unzip();
@@ -246,10 +248,10 @@ impl Engine for DockerEngine {
             return Err(EngineError::Away(why));
         }
         let (caller, started) = oneshot::channel();
-        let bytes = spec.stack().and_then(|stack| stack.files.as_ref()).map_or(0, |files| files.manifest().bytes());
-        let needs = Needs { links: spec.has_bundle, bytes, ..Needs::default() };
-        let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
-        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder, &self.shared))?;
+        let container = match self.shared.inherit(&spec)? {
+            Some(heir) => heir,
+            None => self.shared.insert_new(&spec).await?,
+        };
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         let receipt = started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))?;
         receipt.send(()).map_err(|()| EngineError::shutting_down())
@@ -409,10 +411,17 @@ impl Services for DockerEngine {
         self.shared.table.get(id)?.while_frozen(self.shared.clone(), work).await
     }
 
-    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
-        super::container::volume::release(&self.shared, volume)
-            .await
-            .map_err(|error| EngineError::Away(error.to_string()))
+    fn name_heir(&self, id: &str, heir: Heir) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.name_heir(heir);
+        }
+    }
+
+    async fn release_volume(&self, volume: &str, heir: Option<&str>) -> Result<(), EngineError> {
+        if heir.is_some_and(|heir| self.shared.estates.waits_for(volume, heir)) {
+            return Ok(());
+        }
+        container::volume::release(&self.shared, volume).await.map_err(|error| EngineError::Away(error.to_string()))
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {
@@ -640,6 +649,13 @@ impl Shared {
         self.roots.folder_of(label).map_err(EngineError::Refused)
     }
 
+    async fn insert_new(&self, spec: &ContainerSpec) -> Result<Arc<Container>, EngineError> {
+        let bytes = spec.stack().and_then(|stack| stack.files.as_ref()).map_or(0, |files| files.manifest().bytes());
+        let needs = Needs { links: spec.has_bundle, bytes, ..Needs::default() };
+        let folder = self.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
+        self.table.insert(&spec.id, Container::new(spec, folder, self))
+    }
+
     /// Atomically moves a container from `leftovers` to `table`, so that the monitor never sees it as unknown.
     pub(super) fn insert_leftover(
         &self,
@@ -670,10 +686,10 @@ impl Shared {
         self.table.find(|container| *container.label == *label)
     }
 
-    /// Whether that label's container is in the table, or waits to be adopted or discarded.
+    /// Whether that label's container is in the table, or waits to be adopted, discarded or inherited.
     pub(super) fn knows(&self, label: &str) -> bool {
         let leftovers = self.leftovers.lock();
-        leftovers.iter().any(|leftover| leftover.label == label) || self.find_labelled(label).is_some()
+        leftovers.iter().any(|leftover| leftover.label == label) || self.is_in_table_or_estate(label)
     }
 }
 

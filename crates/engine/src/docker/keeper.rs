@@ -31,7 +31,7 @@ use super::labels::{self, Owner};
 use super::leases::Leases;
 use super::meter::Meter;
 use super::open_commands::{Holder, OpenCommands};
-use super::stacks::Cgroup;
+use super::stacks::{self, Cgroup};
 use crate::process::tether::Tether;
 
 /// The subcommand that runs the keeper.
@@ -151,7 +151,8 @@ async fn wait_out_absence(plan: &Plan, leases: Leases, mut terminations: Signal)
         };
         if !are_paused {
             match async { absence.pause_services(&Api::connect(&plan.socket).await?, &plan.owner).await }.await {
-                Ok(0) => return Ok(()),
+                // The agent may have gone between the removal of a stack's members and that of its network.
+                Ok(0) => return end_services(plan, &absence.lapsed).await.map_err(io::Error::other),
                 paused => are_paused = paused.is_ok(),
             }
             ledger.write(&absence).ok();
@@ -171,15 +172,16 @@ impl Absence {
     /// Returns how many services there are.
     async fn pause_services(&mut self, api: &Api, owner: &Owner) -> Result<usize, Failure> {
         let services = services(api, owner).await?;
-        let running = services.iter().filter(|service| is_paused(service) == Some(false));
-        let running =
-            Vec::from_iter(running.filter_map(|it| Some((it.id.as_deref()?, Cgroup::among(it.labels.as_ref())))));
-        self.was_running.extend(running.iter().map(|(id, _)| (*id).to_owned()));
-        let pause = async |(id, stack): &(&str, Option<Cgroup>)| match stack {
-            Some(stack) => stack.freeze().await,
-            None => api.pause(id).await,
+        let running = |service: &ContainerSummary| service.id.clone().filter(|_| is_paused(service) == Some(false));
+        self.was_running.extend(services.iter().filter_map(running));
+        let pause = async |service: &ContainerSummary| match (Cgroup::among(service.labels.as_ref()), running(service))
+        {
+            // Members outlive their anchor.
+            (Some(stack), _) if stack.freezer().is_some() => stack.freeze().await,
+            (None, Some(id)) => api.pause(&id).await,
+            _ => Ok(()),
         };
-        join_all(running.iter().map(pause)).await.into_iter().collect::<Result<(), _>>()?;
+        join_all(services.iter().map(pause)).await.into_iter().collect::<Result<(), _>>()?;
         Ok(services.len())
     }
 }
@@ -208,7 +210,8 @@ async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Fail
             if !lapsed.contains(id) {
                 stack.stop_members(&api).await.ok();
             }
-            return stack.remove(&api).await.ok();
+            stack.kill();
+            return Some(());
         }
         if !lapsed.contains(id) {
             stop_service(&api, id, labels::stop_timeout(&service)?).await.ok();
@@ -217,7 +220,8 @@ async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Fail
         api.remove(&plan.owner.warden_name(&label)).await.ok()
     };
     join_all(services(&api, &plan.owner).await?.into_iter().map(end)).await;
-    Ok(())
+    // One after another: Docker takes so long for a hundred at once that the calls would time out.
+    stacks::remove_selected(&api, &plan.owner.filter()).await
 }
 
 /// Stops a stack's member, or a service that no agent has in its table, in good order.

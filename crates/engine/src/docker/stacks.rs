@@ -86,6 +86,11 @@ impl Cgroup {
 
     /// Thaws it, and stops its members against their order.
     pub(super) async fn stop_members(&self, api: &Api) -> Result<(), Failure> {
+        self.stop_members_except(api, &[]).await
+    }
+
+    /// `spared` has Docker's ids.
+    pub(super) async fn stop_members_except(&self, api: &Api, spared: &[&str]) -> Result<(), Failure> {
         let listed = api.list(&labels::filter(STACK, &self.0)).await?;
         // A member is paused while Docker mounts a path that it could turn into a link. It must not run again.
         if listed.iter().any(|listed| listed.state == Some(State::PAUSED)) {
@@ -96,7 +101,7 @@ impl Cgroup {
             brake.release(false).ok();
         }
         let mut steps = BTreeMap::<usize, Vec<_>>::new();
-        for listed in listed {
+        for listed in listed.into_iter().filter(|listed| !spared.contains(&listed.id.as_deref().unwrap_or_default())) {
             let step = listed.labels.as_ref().and_then(|labels| labels.get(STEP)?.parse().ok());
             if let Some(step) = step.filter(|_| matches!(listed.state, Some(State::RUNNING | State::PAUSED))) {
                 steps.entry(step).or_default().extend(listed.id.clone().zip(labels::stop_timeout(&listed)));
@@ -124,7 +129,7 @@ impl Cgroup {
         Ok(())
     }
 
-    fn kill(&self) {
+    pub(super) fn kill(&self) {
         self.placement().unified.iter().for_each(|folder| signal_all(&processes_below(folder), Signal::SIGKILL));
     }
 
@@ -182,10 +187,11 @@ pub(super) async fn find(
     Ok(labels.filter_map(|labels| Some((Cgroup::among(labels)?, labels?.get(STACK_OF)?.clone()))).collect())
 }
 
-/// Removes the stacks that the filter selects.
+/// Removes the stacks that the filter selects. One that fails does not keep the others.
 pub(super) async fn remove_selected(api: &Api, filter: &HashMap<String, Vec<String>>) -> Result<(), Failure> {
+    let mut outcome = Ok(());
     for stack in find(api, &api.list(filter).await?, filter).await?.keys() {
-        stack.remove(api).await?;
+        outcome = outcome.and(stack.remove(api).await);
     }
-    Ok(())
+    outcome
 }

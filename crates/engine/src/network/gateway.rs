@@ -7,6 +7,7 @@
 //! The host has no address on the stack's bridge. So members reach each other at the bridge's speed, and all else only through
 //! the gateway. The agent enters the anchor's network by itself, since the anchor is frozen with its members.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -35,11 +36,14 @@ const INTERFACE: &std::ffi::CStr = c"stack";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Subnet(pub(crate) Ipv4Net);
 
+/// By member.
+pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
+
 pub(crate) struct Gateway {
     network: File,
     pub(crate) subnet: Subnet,
-    /// Those of the members.
-    hosts_files: Vec<PathBuf>,
+    /// Has a hosts file for each member.
+    hosts_folder: PathBuf,
     outlet: OnceLock<Socket>,
 }
 
@@ -71,8 +75,15 @@ impl Subnet {
         Ipv4Addr::from_bits(self.0.network().to_bits() + 1)
     }
 
-    pub(crate) fn member(self, number: usize) -> Ipv4Addr {
-        Ipv4Addr::from_bits(self.gateway().to_bits() + 1 + number as u32)
+    /// Gives each member an address. One that has an `earlier` one keeps that.
+    pub(crate) fn assign<'a>(
+        self,
+        members: impl Iterator<Item = &'a String> + Clone,
+        earlier: &Addresses,
+    ) -> Addresses {
+        let taken = BTreeSet::from_iter(members.clone().filter_map(|name| earlier.get(name)));
+        let mut free = self.0.hosts().filter(|address| *address != self.gateway() && !taken.contains(address));
+        members.filter_map(|name| Some((name.clone(), earlier.get(name).copied().or_else(|| free.next())?))).collect()
     }
 
     /// The name of its interface on the host.
@@ -88,8 +99,8 @@ impl Subnet {
 
 impl Gateway {
     /// `network` is the anchor's.
-    pub(crate) fn new(network: File, subnet: Subnet, hosts_files: Vec<PathBuf>) -> Self {
-        Self { network, subnet, hosts_files, outlet: OnceLock::new() }
+    pub(crate) fn new(network: File, subnet: Subnet, hosts_folder: PathBuf) -> Self {
+        Self { network, subnet, hosts_folder, outlet: OnceLock::new() }
     }
 
     /// Joins the stack's bridge, which is in `dockers_network`. The `offline` members get no way out.
@@ -122,7 +133,9 @@ impl Gateway {
 
 impl Outlets for Gateway {
     fn hosts_files(&self) -> io::Result<Vec<File>> {
-        self.hosts_files.iter().map(|path| File::options().read(true).write(true).open(path)).collect()
+        fs::read_dir(&self.hosts_folder)?
+            .map(|file| File::options().read(true).write(true).open(file?.path()))
+            .collect()
     }
 
     fn outlet(&self) -> io::Result<TcpListener> {
@@ -179,7 +192,17 @@ mod tests {
         let last = taken.pop().unwrap();
         let subnet = Subnet::free(&taken).unwrap();
         assert_eq!((IpNet::V4(subnet.0), &*subnet.bridge()), (last, "embermesh1023"));
-        assert!(subnet.member(MOST_MEMBERS - 1) < subnet.0.broadcast());
+        let members = Vec::from_iter((0..MOST_MEMBERS).map(|nth| nth.to_string()));
+        assert_eq!(BTreeSet::from_iter(subnet.assign(members.iter(), &Addresses::new()).values()).len(), MOST_MEMBERS);
         assert!(Subnet::free(&["10.0.0.0/8".parse().unwrap()]).unwrap_err().to_string().contains("all addresses"));
+    }
+
+    #[test]
+    fn members_keep_their_addresses_when_others_come_and_go() {
+        let subnet = Subnet::free(&[]).unwrap();
+        let assign = |names: [&str; 3], earlier| subnet.assign(names.map(str::to_owned).iter(), &earlier);
+        let old = assign(["cache", "db", "web"], Addresses::new());
+        let new = assign(["admin", "cache", "web"], old.clone());
+        assert_eq!([new["admin"], new["cache"], new["web"]], [old["db"], old["cache"], old["web"]]);
     }
 }

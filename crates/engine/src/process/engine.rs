@@ -507,7 +507,7 @@ impl Services for ProcessEngine {
         self.shared.table.get(id)?.with_control(|control| control.while_frozen(work)).await
     }
 
-    async fn release_volume(&self, _: &str) -> Result<(), EngineError> {
+    async fn release_volume(&self, _: &str, _: Option<&str>) -> Result<(), EngineError> {
         // One that is not adopted is stopped, and keeps the volume's lock until then.
         Ok(())
     }

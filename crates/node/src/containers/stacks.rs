@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use embermesh_engine::ContainerSpec;
-use embermesh_engine::service::StackSpec;
+use embermesh_engine::service::{Heir, StackSpec};
 
-use super::Containers;
+use super::{Containers, LocalContainer};
 use crate::actions::registry::entity::Action;
 
 impl Containers {
@@ -23,5 +23,12 @@ impl Containers {
         let model = Arc::new(self.actions.reveal(&action.namespace, stack).await?);
         service.stack = Some(StackSpec { model, uploads: BTreeMap::new(), must_be_pulled, files: None, is_trial });
         Ok(())
+    }
+
+    /// The revision that waits for its trial until this container has gone, if it could go on with some of its members.
+    pub(super) fn heir_of(&self, local: &LocalContainer) -> Option<Heir> {
+        let next = self.trials.next_after(&local.entry)?;
+        let unchanged = next.unchanged_members(&local.entry);
+        (!unchanged.is_empty()).then(|| Heir { revision: self.actions.registry().revision_label(&next), unchanged })
     }
 }

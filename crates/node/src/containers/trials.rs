@@ -199,6 +199,16 @@ impl Trials {
         self.has_unpublished(|trial| trial.release.is_some())
     }
 
+    /// The later revision of that service which waits for its verdict, unless a command gets its first container.
+    pub(super) fn next_after(&self, present: &Action) -> Option<Arc<Action>> {
+        let is_next = |Trial { entry, one_off, release, verdict, .. }: &&Trial| {
+            (&entry.namespace, &entry.name) == (&present.namespace, &present.name)
+                && Revision::from(&entry.revision) > Revision::from(&present.revision)
+                && (verdict.is_some() && one_off.is_none() && release.is_none())
+        };
+        self.by_id.lock().values().find(is_next).map(|trial| trial.entry.clone())
+    }
+
     /// The core holds a trial for a while after its publication.
     fn has_unpublished(&self, which: impl Fn(&Trial) -> bool) -> bool {
         let state = |trial: &Trial| (trial.entry.clone(), trial.verdict.is_some());

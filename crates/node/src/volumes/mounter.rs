@@ -328,15 +328,16 @@ impl Mounter {
         let user = self.volume_user(&volume.id).and_then(|container| self.table.get(container));
         let stop_timeout = user.and_then(|local| local.entry.stop_timeout_ms()).map(Duration::from_millis);
         let turn = self.turn_at(&volume.id, patience + stop_timeout.unwrap_or_default()).await?;
-        self.end_earlier_users(volume).await?;
+        self.end_earlier_users(volume, None).await?;
         Box::pin(self.settle_undo(volume, true)).await?;
         Ok(turn)
     }
 
-    /// The caller has the turn, so only a container of an earlier epoch can have the volume.
-    async fn end_earlier_users(&self, volume: &StoredVolume) -> io::Result<()> {
+    /// The caller has the turn, so only a container of an earlier epoch can have the volume, or the frozen members of a stack.
+    /// Those that wait for the revision `heir` stay.
+    async fn end_earlier_users(&self, volume: &StoredVolume, heir: Option<&str>) -> io::Result<()> {
         if let Some(services) = self.engine.services().filter(|_| !volume.marker.paths.is_empty()) {
-            services.release_volume(&volume.id).await.map_err(io::Error::other)?;
+            services.release_volume(&volume.id, heir).await.map_err(io::Error::other)?;
         }
         let unlocked = async {
             loop {

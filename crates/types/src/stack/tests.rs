@@ -86,3 +86,22 @@ fn a_secret_text_is_not_printed() {
     let shop = stack(json!({"web": {"image": "web", "command": ["--key", {"secret": "hunter2"}]}})).unwrap();
     assert!(shop.has_open_secrets() && !format!("{shop:?}").contains("hunter2"));
 }
+
+#[test]
+fn a_member_is_unchanged_unless_its_keys_its_secret_files_or_the_firewall_differ() {
+    let upload = json!({"bundle": BundleRef::default(), "id": "a", "arch": "a", "source_id": "a"});
+    let plain = json!({"image": "a", "upload": upload});
+    let db = json!({"image": "a", "upload": upload, "mounts": {"/pin": {"content": {"shipped": "entry"}}}});
+    let members = json!({"web": plain, "db": db, "pulled": {"image": "a"}});
+    let before = json!({"members": members, "secret_files": {"entry/pin": {"content": {"kept": "one"}}}});
+    let unchanged = |change: &dyn Fn(&mut Value)| {
+        let mut after = before.clone();
+        change(&mut after);
+        let [before, after] = [&before, &after].map(|it| Stack::deserialize(it).unwrap());
+        Vec::from_iter(after.unchanged_since(&before)).join(" ")
+    };
+    assert_eq!(unchanged(&|it| it["members"]["admin"] = plain.clone()), "db web");
+    assert_eq!(unchanged(&|it| it["members"]["web"]["upload"]["id"] = "b".into()), "db");
+    assert_eq!(unchanged(&|it| it["secret_files"]["entry/pin"]["content"]["kept"] = "two".into()), "web");
+    assert_eq!(unchanged(&|it| it["members"]["pulled"]["is_offline"] = true.into()), "");
+}

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use embermesh_engine::service::NOT_READY;
+use embermesh_engine::service::{NOT_READY, RUN_ON};
 use embermesh_types::mesh_api::ServiceLog;
 use embermesh_types::service::RELEASE_PREFIX;
 use embermesh_types::stack::WARNING;
@@ -38,8 +38,9 @@ pub(super) async fn with_output<T>(
         };
         if let Some(log) = log {
             let lines = log.lines.iter().map(|line| &line.text);
-            let shown =
-                lines.filter(|text| [RELEASE_PREFIX, NOT_READY, WARNING].iter().any(|start| text.starts_with(start)));
+            let shown = lines.filter(|text| {
+                [RELEASE_PREFIX, NOT_READY, RUN_ON, WARNING].iter().any(|start| text.starts_with(start))
+            });
             shown.for_each(|text| output.remark(&visible(text)));
             next = log.next;
         }

@@ -37,7 +37,7 @@ impl Container {
             pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.found.paused))),
             wants_pause: AtomicBool::new(leftover.found.paused),
             adoption_pending: AtomicBool::new(leftover.found.paused && spec.service.is_none()),
-            stack: leftover.stack.clone().and_then(|cgroup| Stack::of(spec, || cgroup)),
+            stack: leftover.stack.clone().and_then(|cgroup| Stack::of(spec, || cgroup)).map(Arc::new),
             ..Self::new(spec, folder, engine)
         };
         if let Some(held) = leftover.held {

@@ -27,10 +27,7 @@ impl Container {
         // A removal waits for this, and so leaves no file behind.
         let _starting = self.starting.lock().await;
         self.ready_id()?;
-        // Labels can't change. The file needs no sync, because no container outlives its host.
-        let binding = serde_json::json!([format!("{}/{}", spec.namespace, spec.action), spec.revision]);
-        let stored = tokio::fs::write(self.folder.binding(), binding.to_string()).await;
-        stored.map_err(|error| EngineError::Refused(format!("the cell's binding can't be stored: {error}")))?;
+        self.store_binding(spec).await?;
         self.serve_callbacks(spec).await
     }
 }

@@ -113,8 +113,12 @@ impl Container {
     }
 }
 
-/// The callers of the last agent's commands have gone with it.
-async fn end_commands(engine: Arc<Shared>, container: String, earlier_id: String) -> Result<(), EngineError> {
+/// The callers of the commands that began under an earlier id have gone.
+pub(super) async fn end_commands(
+    engine: Arc<Shared>,
+    container: String,
+    earlier_id: String,
+) -> Result<(), EngineError> {
     for exec in engine.api.inspect(&container).await?.exec_ids.unwrap_or_default() {
         let state = engine.api.within(QUERY_TIMEOUT, engine.api.docker().inspect_exec(&exec)).await?;
         if state.running == Some(true) {

@@ -40,6 +40,7 @@ struct Source {
 
 /// Removes the containers that have the volume, since they outlive a crashed agent. One that is being stopped gets its time.
 pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(), Failure> {
+    engine.remove_estate(volume).await;
     let stop_timeout = || engine.leftovers.lock().iter().find(|it| it.volume.as_deref() == Some(volume))?.stop_timeout;
     let stopped = async {
         while stop_timeout().is_some() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
-use embermesh_engine::service::{Body, Work};
+use embermesh_engine::service::{Body, Heir, Work};
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, Images, Preparation, ProcessorTimes,
     Reply, Runtime, Services, Sleep,
@@ -225,8 +225,14 @@ impl Services for FaultyEngine {
         offered(self.inner.services())?.while_frozen(id, work).await
     }
 
-    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
-        offered(self.inner.services())?.release_volume(volume).await
+    fn name_heir(&self, id: &str, heir: Heir) {
+        if let Some(inner) = self.inner.services() {
+            inner.name_heir(id, heir);
+        }
+    }
+
+    async fn release_volume(&self, volume: &str, heir: Option<&str>) -> Result<(), EngineError> {
+        offered(self.inner.services())?.release_volume(volume, heir).await
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {

@@ -145,7 +145,8 @@ impl Mounter {
         is_trial: bool,
     ) -> io::Result<u64> {
         let undo = is_trial.then(|| self.undo_to(0, volume, service.revision.to_string()));
-        self.end_earlier_users(volume).await?;
+        let heir = is_trial.then(|| self.actions.registry().revision_label(service));
+        self.end_earlier_users(volume, heir.as_deref()).await?;
         self.take_snapshot_for(Some(service), volume, Room::before_change(size_mb), cause, undo).await
     }
 

@@ -117,7 +117,7 @@ impl Mounter {
             return Ok(());
         }
         if is_unpublished {
-            self.end_earlier_users(volume).await?;
+            self.end_earlier_users(volume, None).await?;
         }
         let room = self.room_for_replaced(volume);
         let now_ms = self.context.wall_ms();

@@ -63,7 +63,7 @@ impl Services for SimulatedEngine {
         Ok(())
     }
 
-    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
+    async fn release_volume(&self, volume: &str, _: Option<&str>) -> Result<(), EngineError> {
         self.table().release(volume);
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use bollard::models::ImageConfig;
 use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
 use embermesh_host::remove_tree::remove_tree;
 use embermesh_types::stack::{Content, Member, Mount, Stack, WARNING, place_of_anonymous};
@@ -21,7 +22,6 @@ use crate::docker::spec::Access;
 use crate::folder::Folder;
 use crate::local_data::{begin_replacement, is_scratch, replacement_of};
 use crate::logs::Stream;
-use crate::service::StackSpec;
 use crate::{ContainerSpec, EngineError};
 
 /// One mount of a member.
@@ -31,34 +31,44 @@ pub(super) struct Bind {
     pub(super) access: Access,
 }
 
-/// Returns the mounts of the members that have these images.
+/// Returns the mounts of the members that have these images. What the `inherited` members have mounted stays in place.
 pub(super) async fn prepare(
     engine: &Shared,
     folder: &Folder,
     spec: &ContainerSpec,
     images: &BTreeMap<String, Image>,
+    inherited: &BTreeSet<String>,
 ) -> Result<BTreeMap<String, Vec<Bind>>, EngineError> {
     let stack = spec.stack().ok_or_else(EngineError::no_service)?;
     let volume = volume_of(spec)?;
     let (top, files) = (&volume.folders[0], &folder.path().join("files"));
     let mounts = BTreeMap::from_iter(
-        images.iter().map(|(name, image)| (name.clone(), mounts_of(name, &stack.model.members[name], image))),
+        images.iter().map(|(name, image)| (name.clone(), mounts_of(name, &stack.model.members[name], &image.config))),
     );
-    let work = (
-        stack.clone(),
-        top.clone(),
-        files.clone(),
-        Vec::from_iter(mounts.values().flat_map(|it| it.values().cloned())),
-    );
-    for warning in on_disk(move || lay_out(&work.0, &work.1, &work.2, &work.3)).await? {
+    let inherited = || inherited.iter().filter_map(|name| stack.model.members.get(name));
+    let places_in_use =
+        BTreeSet::from_iter(inherited().flat_map(|it| it.mounts.values()).flat_map(|mount| &mount.kept));
+    let laid_out = {
+        let (stack, top, files) = (stack.clone(), top.clone(), files.clone());
+        let entries_in_use = BTreeSet::from_iter(inherited().flat_map(Member::entries).cloned());
+        let mounts = Vec::from_iter(mounts.values().flat_map(|it| it.values().cloned()));
+        on_disk(move || {
+            if let Some(bundle) = stack.files {
+                shipped::unpack(bundle, &stack.model.secret_files, &files, &entries_in_use)?;
+            }
+            lay_out(&top, &files, &mounts)
+        })
+    };
+    for warning in laid_out.await? {
         spec.logs.line(Stream::Stderr, None, &format!("{WARNING}{warning}"));
     }
     // As with Compose, the first member whose image has files at a shared volume gives them.
     for name in stack.model.order().concat() {
         let Some((image, mounts)) = images.get(name).zip(mounts.get(name)) else { continue };
         let of_image = mounts.iter().filter(|(_, mount)| mount.content == Content::Image);
-        let wanted =
+        let mut wanted =
             BTreeMap::from_iter(of_image.filter_map(|(path, mount)| Some((mount.kept.clone()?, path.clone()))));
+        wanted.retain(|place, _| !places_in_use.contains(place));
         fill_empty(engine, &volume.id, top, image, wanted).await?;
     }
     let bind = |(path, Mount { kept, content, read_only }): (String, Mount)| {
@@ -106,9 +116,9 @@ pub(super) fn source_beneath(top: &Path, below: &str) -> io::Result<PathBuf> {
 }
 
 /// With the paths that the image declares as `VOLUME`. Docker would give those folders that are deleted with the member.
-fn mounts_of(name: &str, member: &Member, image: &Image) -> BTreeMap<String, Mount> {
+pub(super) fn mounts_of(name: &str, member: &Member, image: &ImageConfig) -> BTreeMap<String, Mount> {
     let mut mounts = member.mounts.clone();
-    for path in image.config.volumes.iter().flatten().map(|path| cleaned(path)).filter(|path| !is_scratch(path)) {
+    for path in image.volumes.iter().flatten().map(|path| cleaned(path)).filter(|path| !is_scratch(path)) {
         let path = path.display().to_string();
         if !member.tmpfs.contains_key(&path) && path != "/" {
             let kept = Some(place_of_anonymous(name, &path));
@@ -118,11 +128,8 @@ fn mounts_of(name: &str, member: &Member, image: &Image) -> BTreeMap<String, Mou
     mounts
 }
 
-/// Unpacks the shipped files, brings their copies in the volume up to date, and makes the missing folders. Returns warnings.
-fn lay_out(stack: &StackSpec, top: &Path, files: &Path, mounts: &[Mount]) -> io::Result<Vec<String>> {
-    if let Some(bundle) = &stack.files {
-        shipped::unpack(bundle.clone(), &stack.model.secret_files, files)?;
-    }
+/// Brings the volume's copies of the shipped files up to date, and makes the missing folders. Returns warnings.
+fn lay_out(top: &Path, files: &Path, mounts: &[Mount]) -> io::Result<Vec<String>> {
     let mut copies = BTreeMap::new();
     for Mount { kept, content, .. } in mounts {
         if let Content::Shipped(entry) = content {

@@ -43,7 +43,7 @@ pub(super) fn anchor(
     network: String,
 ) -> Result<ContainerCreateBody, EngineError> {
     let mut labels = engine.owner.labels(spec);
-    labels.extend(labels_of(engine, stack, spec)?);
+    labels.extend(labels_of(engine, &spec.id, stack, spec)?);
     let (user, group) = spec::owner();
     Ok(ContainerCreateBody {
         image: Some(image),
@@ -74,7 +74,7 @@ impl Parts<'_> {
         let member = &stack.model.members[name];
         let service = spec.service.as_ref().ok_or_else(EngineError::no_service)?;
         let step = stack.model.order().iter().position(|step| step.contains(&name)).unwrap_or_default();
-        let mut labels = labels_of(engine, stack, spec)?;
+        let mut labels = labels_of(engine, &container.label, stack, spec)?;
         // Its image may have this label.
         labels.insert(CONTAINER.to_owned(), String::new());
         labels.insert(STEP.to_owned(), step.to_string());
@@ -99,7 +99,7 @@ impl Parts<'_> {
             host_config: Some(self.confinement(member)),
             ..ContainerCreateBody::default()
         };
-        let address = stack.address_of(name, subnet);
+        let address = stack.address_of(name);
         let host_name = self.join_network(name, address, &mut body);
         let host = body.host_config.get_or_insert_default();
         for Bind { source, path, access } in binds {
@@ -107,9 +107,10 @@ impl Parts<'_> {
         }
         spec::bind(engine.flavour, host, &container.folder.run(), SOCKET_FOLDER, Access::ReadOnly);
         // Docker would write its own file anew at each start of the member, without the names of the TCP services.
-        let file = container.hosts_file(name);
+        let file = container.hosts_folder().join(name);
         let written = async {
             fs::create_dir_all(container.folder.run()).await?;
+            fs::create_dir_all(container.hosts_folder()).await?;
             fs::write(&file, hosts(member, address, &host_name)).await?;
             fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).await
         };
@@ -160,7 +161,7 @@ impl Parts<'_> {
     fn join_network(&self, name: &str, address: Ipv4Addr, body: &mut ContainerCreateBody) -> String {
         let members = &self.stack.model.members;
         let network = self.engine.owner.name(&self.container.label);
-        let owner = members[name].network_of.as_deref().unwrap_or(name);
+        let owner = self.stack.model.network_owner(name);
         let member = &members[owner];
         // Programs such as RabbitMQ name their data after their host.
         let host_name = member.hostname.clone().unwrap_or_else(|| as_host_label(owner));
@@ -188,8 +189,13 @@ impl Parts<'_> {
     }
 }
 
-fn labels_of(engine: &Shared, stack: &Stack, spec: &ContainerSpec) -> Result<HashMap<String, String>, EngineError> {
-    let mut labels = engine.owner.labels_of_stack(&spec.id, &stack.cgroup.0);
+fn labels_of(
+    engine: &Shared,
+    label: &str,
+    stack: &Stack,
+    spec: &ContainerSpec,
+) -> Result<HashMap<String, String>, EngineError> {
+    let mut labels = engine.owner.labels_of_stack(label, &stack.cgroup.0);
     labels.insert(VOLUME.to_owned(), volume_of(spec)?.id.clone());
     Ok(labels)
 }

@@ -7,7 +7,7 @@
 mod tests;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
@@ -57,8 +57,21 @@ enum Content {
 /// Reads no more than is allowed just now.
 struct Rationed<'a, R>(R, &'a Cell<u64>);
 
-pub(super) fn unpack(bundle: Arc<dyn Bundle>, secrets: &BTreeMap<String, SecretFile>, top: &Path) -> io::Result<()> {
-    fs::create_dir(top)?;
+/// Replaces all entries in `top` but those that are `in_use`.
+pub(super) fn unpack(
+    bundle: Arc<dyn Bundle>,
+    secrets: &BTreeMap<String, SecretFile>,
+    top: &Path,
+    in_use: &BTreeSet<String>,
+) -> io::Result<()> {
+    let is_in_use = |path: &Path| in_use.iter().any(|entry| path.starts_with(top.join(entry)));
+    fs::create_dir_all(top)?;
+    for earlier in fs::read_dir(top)? {
+        let path = earlier?.path();
+        if !is_in_use(&path) {
+            fs::remove_file(&path).or_else(|_| remove_tree(&path))?;
+        }
+    }
     let allowed = Cell::new(MAX_HEADER_BYTES);
     let mut archive = tar::Archive::new(Rationed(Reader::archive(bundle), &allowed));
     archive.set_preserve_ownerships(true);
@@ -67,6 +80,9 @@ pub(super) fn unpack(bundle: Arc<dyn Bundle>, secrets: &BTreeMap<String, SecretF
         allowed.set(entry.size().saturating_add(MAX_HEADER_BYTES));
         let name = entry.path()?.to_string_lossy().into_owned();
         let path = beneath(top, &name)?;
+        if is_in_use(&path) {
+            continue;
+        }
         let is_plain =
             matches!(entry.header().entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
         if !is_plain || path.symlink_metadata().is_ok() {

@@ -1,6 +1,6 @@
 //! What the states of a stack's members mean for each other, and for the stack's start. It does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_types::stack::{Condition, Dependency, Stack};
 
@@ -20,6 +20,8 @@ pub(super) enum Phase {
     Unhealthy(String),
     Up,
     Restarting(String),
+    /// It has ended with status 0, and starts again.
+    Repeating,
     Completed,
     Failed(String),
 }
@@ -62,7 +64,7 @@ impl Statuses {
             self.0.iter().any(|(name, it)| name != member && matches!(it.phase, Phase::Starting | Phase::Checking));
         let Some(status) = self.0.get_mut(member) else { return };
         status.has_started |= !matches!(phase, Phase::Waiting | Phase::Failed(_));
-        status.has_completed |= phase == Phase::Completed;
+        status.has_completed |= matches!(phase, Phase::Completed | Phase::Repeating);
         status.crashes += u32::from(matches!(phase, Phase::Restarting(_)) && !is_excused);
         status.phase = phase;
     }
@@ -72,6 +74,34 @@ impl Statuses {
         let have_ended = self.0.values().all(|status| matches!(status.phase, Phase::Failed(_) | Phase::Completed));
         let (name, status) = self.0.iter().find(|(_, status)| have_ended && status.phase != Phase::Completed)?;
         Some(format!("member {name} {}", status.phase.describe()))
+    }
+
+    /// The members that go on running through an update. `unchanged` are the same in the new revision, and `can_stay` tells which
+    /// of them the snapshot for its undo needs no stop of.
+    ///
+    /// A member restarts with one that it depends on, whose connections or results it has. An unchanged one-shot that only runs
+    /// again does not count.
+    pub(super) fn survivors(
+        &self,
+        stack: &Stack,
+        unchanged: &BTreeSet<String>,
+        can_stay: impl Fn(&str) -> bool,
+    ) -> BTreeSet<String> {
+        let (mut undisturbed, mut survivors) = (BTreeSet::new(), BTreeSet::new());
+        for name in stack.order().concat().into_iter().filter(|name| unchanged.contains(*name)) {
+            let member = &stack.members[name];
+            let has_its_network = member.network_of.as_ref().is_none_or(|owner| survivors.contains(owner));
+            if !has_its_network || !member.depends_on.keys().all(|other| undisturbed.contains(other.as_str())) {
+                continue;
+            }
+            match self.0[name].phase {
+                Phase::Up if can_stay(name) => _ = survivors.insert(name.to_owned()),
+                Phase::Completed => {}
+                _ => continue,
+            }
+            undisturbed.insert(name);
+        }
+        survivors
     }
 
     /// Whether the member may start.
@@ -132,7 +162,7 @@ impl Phase {
             Self::Starting => "is starting",
             Self::Checking => "is not healthy yet",
             Self::Up => "still runs",
-            Self::Completed => "has ended",
+            Self::Repeating | Self::Completed => "has ended",
             Self::Unhealthy(why) | Self::Restarting(why) | Self::Failed(why) => why,
         }
     }
@@ -202,8 +232,27 @@ mod tests {
         statuses.set("db", Phase::Completed);
         statuses.set("worker", failed());
         assert_eq!(statuses.final_failure(), None);
+        statuses.set("web", Phase::Repeating);
+        assert_eq!(statuses.final_failure(), None);
         statuses.set("web", Phase::Completed);
         assert_eq!(statuses.final_failure().unwrap(), "member worker has ended with exit status 1");
+    }
+
+    #[test]
+    fn an_update_restarts_a_member_that_is_changed_is_not_up_or_must_stop_and_those_that_depend_on_it() {
+        let survivors = |of_db: Phase, changed: &str, must_stop: &str| {
+            let (stack, mut statuses) = stack(json!({}));
+            ["web", "worker"].iter().for_each(|name| statuses.set(name, Phase::Up));
+            statuses.set("db", of_db);
+            let unchanged = stack.members.keys().filter(|name| *name != changed).cloned().collect();
+            Vec::from_iter(statuses.survivors(&stack, &unchanged, |name| name != must_stop)).join(" ")
+        };
+        assert_eq!(survivors(Phase::Up, "web", ""), "db worker");
+        assert_eq!(survivors(Phase::Up, "db", ""), "worker");
+        assert_eq!(survivors(Phase::Up, "", "db"), "worker");
+        assert_eq!(survivors(Phase::Checking, "", ""), "worker");
+        assert_eq!(survivors(Phase::Completed, "worker", "db"), "web", "a one-shot runs again beside it");
+        assert_eq!(survivors(Phase::Completed, "db", ""), "worker");
     }
 
     #[test]

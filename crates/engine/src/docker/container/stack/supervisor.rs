@@ -31,6 +31,7 @@ const STABLE: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// A start that is frozen half-way outlasts the call.
 const START_TRIES: usize = 3;
+const UNPAUSE_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
 pub(super) struct Supervisor {
@@ -49,7 +50,7 @@ pub(super) fn is_unstarted(state: &ContainerState) -> bool {
 }
 
 impl Supervisor {
-    /// `adopted` is the output of a member that an earlier agent has started.
+    /// `adopted` is the output of a member that an earlier agent or revision has started.
     pub(super) fn spawn(
         engine: &Arc<Shared>,
         container: &Arc<Container>,
@@ -91,9 +92,10 @@ impl Supervisor {
         self.stack.tell(&format!("{prefix}member {} {what}", self.name));
     }
 
-    /// A start or a check would hang while the stack is frozen.
+    /// A start or a check would hang while the stack is frozen. Also returns when the stack has gone.
     pub(super) async fn until_thawed(&self) {
-        while self.container.freezer_of_stack().is_some_and(|freezer| !freezer.is_thawed()) {
+        let gone = &self.container.gone;
+        while !gone.is_cancelled() && self.container.freezer_of_stack().is_some_and(|freezer| !freezer.is_thawed()) {
             sleep(LOOK_AGAIN).await;
         }
     }
@@ -131,7 +133,7 @@ impl Supervisor {
                 "starts again in {pause:?}, since it {}",
                 end.as_ref().err().map_or("has ended", String::as_str)
             ));
-            self.set(end.map_or_else(Phase::Restarting, |()| Phase::Completed));
+            self.set(end.map_or_else(Phase::Restarting, |()| Phase::Repeating));
             sleep(pause).await;
             (pause, restarts) = ((2 * pause).min(LONGEST_PAUSE), restarts.saturating_add(1));
         }
@@ -166,19 +168,23 @@ impl Supervisor {
         let output = match adopted {
             Some(output) => output,
             None => {
+                self.engine.until_available().await;
+                self.until_thawed().await;
                 // In a task of its own, so that the stack's end can't lift its guard while Docker still mounts.
                 let supervisor = self.clone();
                 let started = tokio::spawn(async move { supervisor.start().await }).await;
                 started.map_err(|error| Failure::Unknown(error.to_string()))??
             }
         };
-        let Member { docker_id, station, shim, .. } = self.member();
+        let Member { docker_id, station, pid, shim, .. } = self.member();
         let state = self.state().await;
         let meter = Meter::of(&state, docker_id);
         let note_pids = |first: Option<i64>, meter: Option<&Meter>| {
             shim.store(meter.and_then(Meter::shim).unwrap_or(0), Ordering::Relaxed);
+            let first = first.and_then(|pid| pid.try_into().ok()).unwrap_or(0);
+            pid.store(first, Ordering::Relaxed);
             if self.settings().network_of.is_none() {
-                station.pid.store(first.and_then(|pid| pid.try_into().ok()).unwrap_or(0), Ordering::Relaxed);
+                station.pid.store(first, Ordering::Relaxed);
             }
         };
         note_pids(state.pid, meter.as_ref());
@@ -205,8 +211,6 @@ impl Supervisor {
 
     async fn start(&self) -> Result<Output, Failure> {
         let (api, id) = (&self.engine.api, &self.member().docker_id);
-        self.engine.until_available().await;
-        self.until_thawed().await;
         let exposed = mounts::exposed_places(&self.stack.model, &self.name);
         let _turn = match exposed.is_empty() {
             true => (Some(self.stack.starts.read().await), None),
@@ -239,12 +243,27 @@ impl Supervisor {
             self.container.died(&self.engine, &format!("the start of member {} is stuck", self.name));
             return started.map(|()| output);
         }
-        for (_, other) in others {
-            while let Err(Failure::Unreachable(_) | Failure::Unknown(_)) = api.unpause(&other.docker_id).await {
-                sleep(LOOK_AGAIN).await;
+        for (name, other) in others {
+            if let Err(failure) = self.unpause(other).await {
+                self.container.died(&self.engine, &format!("member {name} can't be resumed: {failure}"));
+                break;
             }
         }
         started.map(|()| output)
+    }
+
+    /// Succeeds also if that member is not paused.
+    async fn unpause(&self, other: &Member) -> Result<(), Failure> {
+        let deadline = Instant::now() + UNPAUSE_PATIENCE;
+        while let Err(failure @ (Failure::Unreachable(_) | Failure::Unknown(_))) =
+            self.engine.api.unpause(&other.docker_id).await
+        {
+            if Instant::now() > deadline {
+                return Err(failure);
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
     }
 
     /// Succeeds also if that member does not run.

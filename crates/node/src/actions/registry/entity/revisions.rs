@@ -90,6 +90,24 @@ impl Action {
         own == others && !self.follows_tag()
     }
 
+    /// The members of its stack that need no restart for what differs. If nothing does, a restart is what was asked for.
+    pub(crate) fn unchanged_members(&self, before: &Self) -> BTreeSet<String> {
+        let [old, new] = [before, self].map(|action| {
+            (
+                action.limits.memory,
+                by_key(&action.parameters),
+                action.annotation(SECRET_ENV),
+                action.volume().map(|it| it.place),
+            )
+        });
+        match before.stack().zip(self.stack()) {
+            Some((old_stack, stack)) if old == new && !self.changes_since(before).is_empty() => {
+                stack.unchanged_since(old_stack)
+            }
+            _ => BTreeSet::new(),
+        }
+    }
+
     fn settings(&self) -> BTreeMap<String, String> {
         let own = [
             ("kind", self.kind.to_string()),

@@ -117,7 +117,12 @@ fn unpacked(entries: &[(EntryType, &str, &str)]) -> io::Result<()> {
     }
     let manifest = Manifest { layers: vec![Layer(vec![Piece { hash: String::new(), bytes: 0 }])] };
     let folder = tempfile::tempdir().unwrap();
-    unpack(Arc::new(OnePiece(manifest, tar.into_inner().unwrap())), &BTreeMap::new(), &folder.path().join("files"))
+    unpack(
+        Arc::new(OnePiece(manifest, tar.into_inner().unwrap())),
+        &BTreeMap::new(),
+        &folder.path().join("files"),
+        &BTreeSet::new(),
+    )
 }
 
 #[test]
