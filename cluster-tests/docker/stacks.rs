@@ -207,6 +207,8 @@ fn an_update_restarts_only_the_members_that_it_must_and_its_undo_loses_nothing_o
     };
     add("store");
     assert_eq!(restarts(&mesh, 0, deploy, "member added added"), [false, false, true, false]);
+    visit(&mesh, 1, "", "/at/helper:7000/crash");
+    until("a member that has run on gets one more start", || visit(&mesh, 1, "", "/at/helper:7000/count") == "1");
     let born = births(&mesh);
     mesh.agent(1).kill_and_restart();
     assert_eq!(births(&mesh), born, "the next agent takes it for the new revision");

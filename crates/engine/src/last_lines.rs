@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::ContainerSpec;
 use crate::logs::{LogSink, Stream};
 use crate::output_rate::OutputRate;
+use crate::service::IT_SAID;
 
 /// How long to wait for the end of a container's output after its exit. Its runs wait a second for the reason.
 pub(super) const AFTER_EXIT: Duration = Duration::from_millis(500);
@@ -94,6 +95,6 @@ impl LastLines {
     pub(super) fn error_suffix(&self) -> String {
         let kept = self.stderr.lock();
         let lines: Vec<&str> = kept.iter().flatten().map(String::as_str).collect();
-        if lines.is_empty() { String::new() } else { format!("; it said: {}", lines.join(" | ")) }
+        if lines.is_empty() { String::new() } else { format!("{IT_SAID}{}", lines.join(" | ")) }
     }
 }

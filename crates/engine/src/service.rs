@@ -42,6 +42,8 @@ use crate::process::volume_link;
 
 /// Begins a line in a service's output that says what its start is waiting for.
 pub const NOT_READY: &str = "embermesh: not ready yet: ";
+/// Comes before the last lines of a program that has ended.
+pub const IT_SAID: &str = "; it said: ";
 /// Begins a line that names the members which a deployment has not restarted.
 pub const RUN_ON: &str = "embermesh: not restarted: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.

@@ -248,10 +248,7 @@ impl Engine for DockerEngine {
             return Err(EngineError::Away(why));
         }
         let (caller, started) = oneshot::channel();
-        let container = match self.shared.inherit(&spec)? {
-            Some(heir) => heir,
-            None => self.shared.insert_new(&spec).await?,
-        };
+        let container = self.shared.insert(&spec).await?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         let receipt = started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))?;
         receipt.send(()).map_err(|()| EngineError::shutting_down())
@@ -649,9 +646,15 @@ impl Shared {
         self.roots.folder_of(label).map_err(EngineError::Refused)
     }
 
-    async fn insert_new(&self, spec: &ContainerSpec) -> Result<Arc<Container>, EngineError> {
+    async fn insert(&self, spec: &ContainerSpec) -> Result<Arc<Container>, EngineError> {
         let bytes = spec.stack().and_then(|stack| stack.files.as_ref()).map_or(0, |files| files.manifest().bytes());
         let needs = Needs { links: spec.has_bundle, bytes, ..Needs::default() };
+        if let Some(folder) = self.estates.folder_for(spec)
+            && self.roots.still_has_room(&spec.id, &folder, needs).await
+            && let Some(heir) = self.inherit(spec)?
+        {
+            return Ok(heir);
+        }
         let folder = self.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
         self.table.insert(&spec.id, Container::new(spec, folder, self))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use embermesh_engine::ContainerSpec;
 use embermesh_engine::logs::{LogSink, Stream};
-use embermesh_engine::service::{Hurry, NOT_READY, Progress};
+use embermesh_engine::service::{Hurry, IT_SAID, NOT_READY, Progress, RUN_ON};
 use embermesh_types::annotations::START_TIMEOUT;
 use embermesh_types::text::shortened;
 use parking_lot::Mutex;
@@ -90,7 +90,11 @@ impl WatchedLines {
         let last = local.log.masked_lines(&last);
         let last = Vec::from_iter(last.iter().map(|line| shortened(line.trim(), MOST_LINE_CHARS))).join(" | ");
         let not_ready = local.log.masked(not_ready);
-        if last.is_empty() { not_ready } else { format!("{not_ready}; it has printed: {last}") }
+        if last.is_empty() || not_ready.contains(IT_SAID) {
+            not_ready
+        } else {
+            format!("{not_ready}; it has printed: {last}")
+        }
     }
 }
 
@@ -99,6 +103,9 @@ impl LogSink for WatchedLines {
         if let Some(local) = self.local.upgrade().filter(|local| local.start.get().is_none()) {
             if text.starts_with(NOT_READY) {
                 return self.sink.line(stream, activation, &self.with_last_lines(text, &local));
+            }
+            if text.starts_with(RUN_ON) {
+                return self.sink.line(stream, activation, text);
             }
             self.count.fetch_add(1, Ordering::Relaxed);
             self.keep(text);

@@ -58,7 +58,7 @@ impl Bundle {
             output.remark(&format!("note: {error}; trying again"));
             sleep(*pause).await;
         };
-        let [sent, all] = [transfer.sent_bytes, self.manifest.bytes()].map(human_bytes);
+        let [sent, all] = [transfer.sent_bytes.min(self.manifest.bytes()), self.manifest.bytes()].map(human_bytes);
         output.remark(&format!("sent {sent} of {all}"));
         Ok(hash)
     }

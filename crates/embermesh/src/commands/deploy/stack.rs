@@ -13,7 +13,7 @@ use embermesh_types::stack::{Member, Stack, VOLUME_PATH};
 use serde::Deserialize as _;
 use serde_json::json;
 
-use super::image::{self, Terms};
+use super::image::{self, Pull, Terms};
 use super::origin::Origin;
 use super::ports::Ports;
 use super::service::{invalid, with_options};
@@ -208,9 +208,11 @@ impl Deployment<'_> {
         let namespace = &self.name.namespace;
         let uploads =
             &Vec::from_iter(present.iter().flat_map(|it| it.uploads().cloned().chain(image::recent_uploads())));
-        for (name, member) in
-            stack.members.iter_mut().filter(|(name, _)| !self.args.no_upload || plan.built.contains(*name))
-        {
+        let is_only_here = |name: &String, image| plan.built.contains(name) || plan.pulls[image] == Pull::Never;
+        for (name, member) in &mut stack.members {
+            if self.args.no_upload && !is_only_here(name, &plan.stack.members[name].image) {
+                continue;
+            }
             if !images.contains_key(&member.image) {
                 let terms = Terms { pull: plan.pulls[&member.image], uploads };
                 let uploaded = image::upload(self.client, namespace, &member.image, terms, output).await?;

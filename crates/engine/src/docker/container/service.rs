@@ -220,7 +220,7 @@ impl Container {
                 && signal == Some(libc::SIGTERM)
             {
                 let _no_copy_runs = container.pausing.lock().await;
-                if !container.lacks_lease() {
+                if !container.lacks_lease() && !container.is_preparing_inheritance() {
                     freezer.set(false).await.ok();
                 }
             }

@@ -4,8 +4,9 @@
 //! - `mounts`: gives the members their folders; `shipped` the files that come with the revision.
 //! - `supervisor`: starts one member, and starts it again; `health` runs its health check.
 //! - `status`: what the states of the members mean for each other, and for the stack's start.
-//! - `estate`: leaves members to the next revision.
+//! - `estate`: leaves members to the next revision; `durability` tells which databases can be.
 
+mod durability;
 mod estate;
 mod health;
 mod mounts;
@@ -406,9 +407,12 @@ impl Container {
     }
 
     /// Also after the anchor's end: when Docker shuts down, it signals all containers at once. The caller sets the deadline.
-    pub(super) async fn stop_members(self: &Arc<Self>, engine: &Arc<Shared>, stack: &Stack, may_thaw: bool) {
+    pub(super) async fn stop_members(self: &Arc<Self>, engine: &Arc<Shared>, stack: &Arc<Stack>, may_thaw: bool) {
         let is_first = !self.removal.is_cancelled();
         self.removal.cancel();
+        if self.is_preparing_inheritance() {
+            return;
+        }
         if is_first {
             self.withdraw_record().await;
             if may_thaw {
@@ -417,7 +421,8 @@ impl Container {
             self.resume(engine).await.ok();
             let resumed = self.pausing.lock().await;
             let _none_starts = stack.starts.write().await;
-            let survivors = stack.choose_survivors();
+            let chooser = stack.clone();
+            let survivors = spawn_blocking(move || chooser.choose_survivors()).await.unwrap_or_default();
             if survivors.is_empty() {
                 stack.cgroup.stop_members(&engine.api).await.ok();
             } else {

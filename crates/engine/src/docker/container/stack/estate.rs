@@ -13,23 +13,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use futures::stream;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{Created, Member, Stack, mounts, volume_of};
+use super::{Created, Member, Stack, durability, mounts, volume_of};
 use crate::docker::container::Container;
 use crate::docker::container::lines::Output;
 use crate::docker::container::record::end_commands;
 use crate::docker::engine::Shared;
 use crate::docker::stacks::Cgroup;
+use crate::folder::Folder;
 use crate::network::gateway::{Addresses, Gateway};
 use crate::service::{Heir, RUN_ON};
 use crate::{ContainerSpec, EngineError};
 
-/// These servers write each transaction to their files before they acknowledge it. Others, such as Redis, save when they stop.
-const DATABASES: [&str; 3] = ["postgres", "mariadbd", "mysqld"];
-/// No memory is charged for an estate. Its heir usually comes within a second, or not at all.
+/// No memory is charged for an estate. Its heir comes as soon as the snapshot is made, or not at all.
 const LONGEST_WAIT: Duration = Duration::from_secs(120);
 
 /// The stacks that wait for their heirs, by the ids of their volumes. Locked before the table.
@@ -79,6 +77,10 @@ impl Will {
 }
 
 impl Estates {
+    pub(in crate::docker) fn folder_for(&self, spec: &ContainerSpec) -> Option<Folder> {
+        Some(self.0.lock().get(&volume_of(spec).ok()?.id)?.folder.clone())
+    }
+
     pub(in crate::docker) fn waits_for(&self, volume: &str, revision: &str) -> bool {
         self.0.lock().get(volume).and_then(|estate| estate.stack.as_ref()).is_some_and(|it| it.will.names(revision))
     }
@@ -109,21 +111,20 @@ impl Shared {
 }
 
 impl Stack {
-    /// The members that are left to the heir, if there is one.
+    pub(super) fn inherits(&self, member: &str) -> bool {
+        self.inheritance.as_ref().is_some_and(|it| it.members.contains_key(member))
+    }
+
+    /// The members that are left to the heir, if there is one. Blocks.
     pub(super) fn choose_survivors(&self) -> BTreeSet<String> {
         let Some((heir, members)) = self.will.heir.get().zip(self.members.get()) else { return BTreeSet::new() };
         let can_stay = |name: &str| {
             let mounts = mounts::mounts_of(name, &self.model.members[name], &members[name].image);
-            mounts.values().all(|mount| mount.kept.is_none()) || members[name].is_database()
+            let process = format!("/proc/{}", members[name].pid.load(Ordering::Relaxed));
+            mounts.values().all(|mount| mount.kept.is_none()) || durability::survives_kill(process.as_ref())
         };
-        self.statuses.borrow().survivors(&self.model, &heir.unchanged, can_stay)
-    }
-}
-
-impl Member {
-    fn is_database(&self) -> bool {
-        let program = std::fs::read_to_string(format!("/proc/{}/comm", self.pid.load(Ordering::Relaxed)));
-        program.is_ok_and(|program| DATABASES.contains(&program.trim_end()))
+        let candidates = BTreeSet::from_iter(heir.unchanged.iter().map(String::as_str).filter(|name| can_stay(name)));
+        self.statuses.borrow().survivors(&self.model, &heir.unchanged, |name| candidates.contains(name))
     }
 }
 
@@ -132,6 +133,11 @@ impl Container {
         if let Some(stack) = &self.stack {
             stack.will.heir.get_or_init(|| heir);
         }
+    }
+
+    /// Its inherited members must stay frozen then, since they could turn a path that was checked into a link.
+    pub(in crate::docker::container) fn is_preparing_inheritance(&self) -> bool {
+        self.stack.as_ref().is_some_and(|stack| stack.inheritance.is_some()) && !self.serving.load(Ordering::Acquire)
     }
 
     /// All other members have been stopped.
@@ -210,15 +216,18 @@ impl Container {
         let Some(Inheritance { earlier_id, members, .. }) = &stack.inheritance else { return Ok(outputs) };
         for (name, (id, _)) in members {
             let output = engine.api.attach(id).await?.output;
-            // The output of one that has been killed meanwhile would wait for its next start.
-            let runs = engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true));
-            outputs.insert(name.clone(), if runs { output } else { Box::pin(stream::empty()) });
+            // One that has ended meanwhile starts as a new one does.
+            if engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
+                outputs.insert(name.clone(), output);
+            }
             tokio::spawn(end_commands(engine.clone(), id.clone(), earlier_id.clone()));
         }
         if let Some(freezer) = self.freezer.get().filter(|_| !self.lacks_lease()) {
             freezer.set(false).await?;
         }
-        stack.tell(&format!("{RUN_ON}{}", Vec::from_iter(members.keys().map(String::as_str)).join(", ")));
+        if !outputs.is_empty() {
+            stack.tell(&format!("{RUN_ON}{}", Vec::from_iter(outputs.keys().map(String::as_str)).join(", ")));
+        }
         Ok(outputs)
     }
 }

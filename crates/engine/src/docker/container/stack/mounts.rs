@@ -53,6 +53,7 @@ pub(super) async fn prepare(
         let entries_in_use = BTreeSet::from_iter(inherited().flat_map(Member::entries).cloned());
         let mounts = Vec::from_iter(mounts.values().flat_map(|it| it.values().cloned()));
         on_disk(move || {
+            shipped::remove_unused(&files, &entries_in_use)?;
             if let Some(bundle) = stack.files {
                 shipped::unpack(bundle, &stack.model.secret_files, &files, &entries_in_use)?;
             }

@@ -57,21 +57,25 @@ enum Content {
 /// Reads no more than is allowed just now.
 struct Rationed<'a, R>(R, &'a Cell<u64>);
 
-/// Replaces all entries in `top` but those that are `in_use`.
+/// Of the entries that earlier revisions have unpacked.
+pub(super) fn remove_unused(top: &Path, in_use: &BTreeSet<String>) -> io::Result<()> {
+    for entry in fs::read_dir(top).into_iter().flatten() {
+        let entry = entry?;
+        if !in_use.contains(&*entry.file_name().to_string_lossy()) {
+            fs::remove_file(entry.path()).or_else(|_| remove_tree(&entry.path()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Leaves out the entries that are `in_use`.
 pub(super) fn unpack(
     bundle: Arc<dyn Bundle>,
     secrets: &BTreeMap<String, SecretFile>,
     top: &Path,
     in_use: &BTreeSet<String>,
 ) -> io::Result<()> {
-    let is_in_use = |path: &Path| in_use.iter().any(|entry| path.starts_with(top.join(entry)));
     fs::create_dir_all(top)?;
-    for earlier in fs::read_dir(top)? {
-        let path = earlier?.path();
-        if !is_in_use(&path) {
-            fs::remove_file(&path).or_else(|_| remove_tree(&path))?;
-        }
-    }
     let allowed = Cell::new(MAX_HEADER_BYTES);
     let mut archive = tar::Archive::new(Rationed(Reader::archive(bundle), &allowed));
     archive.set_preserve_ownerships(true);
@@ -80,7 +84,7 @@ pub(super) fn unpack(
         allowed.set(entry.size().saturating_add(MAX_HEADER_BYTES));
         let name = entry.path()?.to_string_lossy().into_owned();
         let path = beneath(top, &name)?;
-        if is_in_use(&path) {
+        if in_use.iter().any(|entry| path.starts_with(top.join(entry))) {
             continue;
         }
         let is_plain =

@@ -119,6 +119,8 @@ impl Supervisor {
                 return pending().await;
             }
             let starts_again = match self.settings().restart {
+                // It may have lost a connection in the update, which would not have happened under Compose.
+                _ if restarts == 0 && self.stack.inherits(&self.name) => true,
                 Restart::No => false,
                 Restart::OnFailure(most) => end.is_err() && most.is_none_or(|most| restarts < most),
                 Restart::Always => true,
@@ -164,7 +166,8 @@ impl Supervisor {
 
     /// One run. The inner error says how it has ended, unless that was with status 0.
     async fn run(&self, adopted: Option<Output>) -> Result<Result<(), String>, Failure> {
-        let is_adopted = adopted.is_some();
+        // A trial checks the health of an inherited member too.
+        let is_adopted = adopted.is_some() && !self.stack.inherits(&self.name);
         let output = match adopted {
             Some(output) => output,
             None => {
