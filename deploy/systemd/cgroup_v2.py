@@ -73,9 +73,32 @@ HEAP = """
 const limit_mb = require('v8').getHeapStatistics().heap_size_limit / 2 ** 20;
 if (limit_mb > 150) require('http').createServer((_, response) => response.end()).listen(process.env.PORT);
 """
+STACK = """
+x-member: &member {image: busybox, stop_signal: SIGKILL}
+services:
+  web:
+    <<: *member
+    command: [sh, -c, "wget -O /index.html store && echo $WORD >> /index.html && exec httpd -f"]
+    ports: [80]
+    depends_on: {store: {condition: service_healthy}}
+  store:
+    <<: *member
+    command:
+      - sh
+      - -c
+      - |
+        dd if=/dev/zero bs=100M count=1 iflag=fullblock | sleep 9999 &
+        cat /proc/sys/kernel/random/uuid > /index.html && exec httpd -f
+    healthcheck: {test: [CMD, wget, --spider, 127.0.0.1], interval: 2s, timeout: 60s, retries: 100}
+"""
+BUSYBOX = """
+mkdir -p /tmp/busybox/bin && cd /tmp/busybox && cp /usr/bin/busybox bin && chroot . /bin/busybox --install -s /bin &&
+tar -c . | docker import - busybox
+"""
 ZSWAP = "/sys/module/zswap/parameters/enabled"
 CONSENT = "/run/embermesh-swap.zswap"
-TUNED = f"{ZSWAP} /sys/module/zswap/parameters/*_percent /proc/sys/vm/swappiness"
+ALLOCATOR = "/sys/module/zswap/parameters/zpool"
+TUNED = f"{ZSWAP} {ALLOCATOR} /sys/module/zswap/parameters/*_percent /proc/sys/vm/swappiness"
 UNTUNED = "/var/untuned"
 APPS = ["a", "b", "c", "d", "e"]
 
@@ -83,6 +106,12 @@ APPS = ["a", "b", "c", "d", "e"]
 def sh(line: str) -> str:
     done = subprocess.run(line, shell=True, text=True, capture_output=True, check=False)
     return done.stdout + done.stderr
+
+
+def shown(line: str) -> str:
+    said = sh(line)
+    print(said)
+    return said
 
 
 def expect(what: str, holds: Callable[[], object], seconds: int = 0) -> None:
@@ -261,9 +290,72 @@ def page() -> bytes:
         return bytes(answer.read())
 
 
+def try_stack(swap: str) -> None:
+    def deploy(word: str) -> str:
+        return shown(f"WORD={word} embermesh deploy /tmp/web/compose.yml --memory 300 --timeout 300s")
+
+    def of_slice(file: str) -> str:
+        return sh(f"cat $(find /sys/fs/cgroup -name '*stack_*.slice' -prune)/{file}").strip()
+
+    def takes(mb: int) -> str:
+        take = f"dd if=/dev/zero of=/dev/null bs={mb}M count=1 iflag=fullblock"
+        return shown(f"embermesh exec web/store -- {take}; echo status $?")
+
+    print(f"== a stack, with {swap} of swap")
+    sh(f"swapon /dev/vdb; mkdir -p /tmp/web; docker image inspect busybox || ({BUSYBOX})")
+    Path("/tmp/web/compose.yml").write_text(STACK)
+    start("docker", swap)
+    expect("it starts", lambda: "started on" in deploy("one"))
+    first, limits = page(), ["memory.max", "memory.swap.max", "memory.oom.group"]
+    wanted = [str(300 << 20), "0" if swap == "0" else str(300 << 20), "0"]
+    expect("its members share one limit", lambda: list(map(of_slice, limits)) == wanted)
+    expect("an update restarts one member", lambda: "not restarted: store" in deploy("two"))
+    expect("which reaches the other", lambda: page() == first.replace(b"one", b"two"))
+    second = page()
+    expect("it is paused", lambda: "frozen 1" in of_slice("cgroup.events"), 120)
+    sh("systemctl daemon-reload")
+    expect("and stays so when systemd reloads", lambda: "frozen 1" in of_slice("cgroup.events"))
+    expect("with its limits", lambda: list(map(of_slice, limits)) == wanted, 10)
+    expect("a member grows", lambda: "status 0" in takes(150))
+    if swap != "0":
+        expect("it sleeps", lambda: falls_asleep("web"), 300)
+    else:
+        expect("but not beyond the limit", lambda: "status 137" in takes(250))
+    expect("the same members serve", lambda: page() == second)
+    sh("systemctl restart embermesh")
+    expect("the next agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
+    expect("and adopts them", lambda: page() == second)
+    sh("embermesh action delete web; embermesh volume delete web --yes")
+    traces = "docker ps -aq -f label=embermesh.stack.container; find /sys/fs/cgroup /run/systemd -name '*stack_*'"
+    expect("its removal leaves nothing", lambda: not sh(traces), 120)
+    sh("embermesh leave; systemctl stop embermesh; swapoff /dev/vdb")
+
+
 def is_swap_set_up() -> bool:
     is_encrypted = sh("lsblk -nro TYPE,MOUNTPOINT /dev/mapper/embermesh-swap") == "crypt [SWAP]\n"
     return is_encrypted and sh(f"cat {ZSWAP}") == "Y\n"
+
+
+def try_swap_on_btrfs() -> None:
+    def resumes_after(hooks: str) -> bool:
+        sh(f"mkdir -p /tmp/initrd/conf/conf.d; DESTDIR=/tmp/initrd verbose=n {hooks}")
+        return "embermesh-swap" in sh("grep -rh RESUME= /tmp/initrd")
+
+    print("== swap on btrfs")
+    sh(f"echo zbud > {ALLOCATOR}; mkfs.btrfs --force /dev/vdb; mount /dev/vdb /var")
+    shown("embermesh swap on --size 200MiB")
+    expect("the swap is on, with zsmalloc", lambda: is_swap_set_up() and sh(f"cat {ALLOCATOR}") == "zsmalloc\n")
+    expect("Debian would resume from it", lambda: resumes_after("/usr/share/initramfs-tools/hooks/resume"))
+    expect("but for our hook", lambda: not resumes_after("run-parts /etc/initramfs-tools/hooks"))
+    overwrite = "dd if=/dev/zero of=/dev/mapper/embermesh-swap bs=1M count=40 oflag=direct"
+    sh(f"swapoff -a; {overwrite}; btrfs subvolume snapshot /var /var/snapshot")
+    sh("fallocate -l $(($(df -B1 --output=avail /var | tail -n 1) - 9000000)) /var/a; cat /dev/zero > /var/b; sync")
+    expect("it takes pages on a full disk with a snapshot", lambda: "40+0 records out" in shown(overwrite))
+    sh("rm /var/a /var/b; sync")
+    shown("embermesh swap off")
+    traces = "find /etc /var -name 'embermesh?swap*' -not -path '/var/snapshot/*'"
+    expect("`swap off` leaves nothing", lambda: not sh(traces) and sh(f"cat {ALLOCATOR}") == "zbud\n")
+    sh("umount --lazy /var; mkswap /dev/vdb")
 
 
 def try_service() -> None:
@@ -318,10 +410,13 @@ else:
         try_growth("process")
         try_engine("process")
         try_starts()
+        try_swap_on_btrfs()
         try_service()
         sh("systemctl start docker")
         try_growth("docker")
         try_engine("docker")
+        try_stack(swap="0")
+        try_stack(swap="900MiB")
     # This comes last, since a member never starts as an open node again.
     try_guards()
 print("all hold")

@@ -20,6 +20,8 @@ tune() {
     case $1 in
     # A host with zram may have more already, and Linux before 5.8 takes at most 100.
     */swappiness) [ "$(cat "$1")" -ge "$2" ] || echo "$2" 2> /dev/null > "$1" || echo 100 > "$1" ;;
+    # The kernel may lack that allocator.
+    */zpool) echo "$2" 2> /dev/null > "$1" || true ;;
     *) echo "$2" > "$1" ;;
     esac
 }
@@ -38,6 +40,8 @@ start() {
     tune /sys/module/zswap/parameters/max_pool_percent 33
     # Otherwise a full pool refuses all pages until it has written a tenth of its own to the disk, one by one.
     tune /sys/module/zswap/parameters/accept_threshold_percent 100
+    # Debian 12 and Ubuntu 24.04 have zbud, which stores at most two pages in one.
+    tune /sys/module/zswap/parameters/zpool zsmalloc
     tune /sys/module/zswap/parameters/enabled Y
     [ -e $pool ] || return 0
     # A compressed page comes back sooner than one of a file.

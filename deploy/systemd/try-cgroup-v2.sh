@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots Debian 13 with systemd, AppArmor and cgroup v2 under qemu, and tries limits, stalls and swap there
-# with both engines. With the process engine it also tries OOM kills, and a service in the swap of `embermesh swap on`, which a second boot checks again.
+# with both engines, and a stack. With the process engine it also tries OOM kills, and a service in the swap of `embermesh swap on`, which a second boot checks again.
 # The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
 #
 #   deploy/systemd/try-cgroup-v2.sh PROGRAM [FOLDER]
@@ -18,7 +18,7 @@ root=${2:-$work/root}
 if [ ! -e "$root/vmlinuz" ]; then
     # Debian's kernel for clouds has no zswap.
     packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-amd64,python3,apparmor
-    [ "$suite" = bookworm ] || packages+=,docker.io,cryptsetup-bin,dmsetup,nodejs
+    [ "$suite" = bookworm ] || packages+=,docker.io,docker-cli,docker-compose,busybox-static,btrfs-progs,cryptsetup-bin,dmsetup,nodejs
     debootstrap --variant=minbase --include=$packages "$suite" "$root" > /dev/null
 fi
 install "$program" "$root/usr/local/bin/embermesh"

@@ -1,8 +1,8 @@
 //! `swap on` and `swap off`: an encrypted swap with compression for this host, and what is said of the swap that it has.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
@@ -12,7 +12,9 @@ use embermesh_host::data_dir::{is_unused, write_durably, write_if_changed};
 use embermesh_host::local_nodes;
 use embermesh_node::config::{ByteSize, EngineSection, host};
 use nix::fcntl::posix_fallocate;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
 use nix::sys::statvfs::statvfs;
+use rustix::fs::{IFlags, ioctl_setflags};
 
 use crate::agent::launch::systemd::{self, systemctl};
 use crate::commands::cli::SwapCommand;
@@ -20,12 +22,19 @@ use crate::commands::output::{human_bytes, with_causes};
 
 const SCRIPT_TEXT: &str = include_str!("../../../../deploy/systemd/embermesh-swap.sh");
 const UNIT_TEXT: &str = include_str!("../../../../deploy/systemd/embermesh-swap.service");
+const HOOK_TEXT: &str = include_str!("../../../../deploy/systemd/embermesh-swap-hook.sh");
 /// The script and the unit name these too.
 const FILE: &str = "/var/embermesh.swap";
 const DEVICE: &str = "/dev/mapper/embermesh-swap";
 const SCRIPT: &str = "/etc/embermesh-swap.sh";
 const UNIT: &str = "embermesh-swap.service";
 const UNIT_FILE: &str = "/etc/systemd/system/embermesh-swap.service";
+const HOOKS: &str = "/etc/initramfs-tools/hooks";
+const HOOK: &str = "/etc/initramfs-tools/hooks/embermesh-swap";
+/// On btrfs, `FILE` is a link into this subvolume. Snapshots of `/var` leave that out, and so don't make its blocks shared.
+const SUBVOLUME: &str = "/var/embermesh.swap.d";
+const FILE_IN_SUBVOLUME: &str = "/var/embermesh.swap.d/swap";
+const ZFS_MAGIC: FsType = FsType(0x2fc1_2fc1);
 /// A data folder gets this file at its first use. One without it is from a release that used no swap unasked, and its node
 /// goes on so: a change could write memory to a disk in the clear, and would restart all containers.
 const SWAP_MARK: &str = "swapping-mesh";
@@ -140,6 +149,12 @@ fn turn_off() -> anyhow::Result<String> {
 }
 
 fn create_file(size: Option<ByteSize>) -> anyhow::Result<()> {
+    let file_system = statfs("/var").context("/var can't be measured")?.filesystem_type();
+    ensure!(
+        file_system != ZFS_MAGIC,
+        "/var is on ZFS, where a swap can hang the host once its memory is full: set up an encrypted swap on a partition, \
+         with the options `swap,plain` and the key /dev/urandom in /etc/crypttab"
+    );
     let disk = statvfs("/var").context("/var can't be measured")?;
     let free_bytes = disk.blocks_available() * disk.fragment_size();
     let usual_bytes = (MEMORY_TIMES * host::physical_memory_bytes()).min(free_bytes / DISK_DIVISOR);
@@ -151,23 +166,51 @@ fn create_file(size: Option<ByteSize>) -> anyhow::Result<()> {
         human_bytes(LEAST_BYTES),
         human_bytes(free_bytes)
     );
-    let file = match File::options().write(true).create_new(true).mode(0o600).open(FILE) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!(
-                "{FILE} exists: if it is an earlier swap, turn that off, take it out of /etc/fstab and /etc/crypttab, and delete it"
-            )
-        }
-        file => file.with_context(|| format!("{FILE} can't be made"))?,
-    };
-    posix_fallocate(&file, 0, i64::try_from(bytes)?)
-        .inspect_err(|_| _ = fs::remove_file(FILE))
-        .with_context(|| format!("{FILE} can't get its size"))
+    for path in [FILE, SUBVOLUME] {
+        ensure!(
+            fs::symlink_metadata(path).is_err(),
+            "{path} exists: if it is an earlier swap, turn that off, take it out of /etc/fstab and /etc/crypttab, and delete it"
+        );
+    }
+    let is_on_btrfs = file_system == BTRFS_SUPER_MAGIC;
+    allocate(bytes, is_on_btrfs).inspect_err(|_| _ = delete_file()).with_context(|| format!("{FILE} can't be made"))
+}
+
+fn allocate(bytes: u64, is_on_btrfs: bool) -> anyhow::Result<()> {
+    if is_on_btrfs {
+        run_program("btrfs", &["subvolume", "create", SUBVOLUME])?;
+        // With copy-on-write, each page that is written again needs new room, which a full disk lacks.
+        let folder = File::open(SUBVOLUME)?;
+        ioctl_setflags(&folder, IFlags::NOCOW)?;
+        symlink(FILE_IN_SUBVOLUME, FILE)?;
+    }
+    let path = if is_on_btrfs { FILE_IN_SUBVOLUME } else { FILE };
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    Ok(posix_fallocate(&file, 0, i64::try_from(bytes)?)?)
+}
+
+fn delete_file() -> anyhow::Result<()> {
+    delete(FILE_IN_SUBVOLUME, fs::remove_file)?;
+    delete(SUBVOLUME, fs::remove_dir)?;
+    delete(FILE, fs::remove_file)
+}
+
+fn delete(path: &'static str, remove: fn(&'static str) -> io::Result<()>) -> anyhow::Result<()> {
+    match remove(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        deleted => deleted.with_context(|| format!("{path} can't be deleted")),
+    }
 }
 
 fn start() -> anyhow::Result<()> {
     write_if_changed(SCRIPT.as_ref(), SCRIPT_TEXT.as_bytes()).with_context(|| format!("{SCRIPT} can't be written"))?;
+    if Path::new(HOOKS).exists() {
+        write_if_changed(HOOK.as_ref(), HOOK_TEXT.as_bytes())
+            .and_then(|_| fs::set_permissions(HOOK, Permissions::from_mode(0o755)))
+            .with_context(|| format!("{HOOK} can't be written"))?;
+    }
     // Here its errors are shown, and the unit then finds the work done.
-    run_script("start")?;
+    run_program("/bin/sh", &[SCRIPT, "start"])?;
     if systemd::unavailable().is_none() {
         write_if_changed(UNIT_FILE.as_ref(), UNIT_TEXT.as_bytes())
             .with_context(|| format!("{UNIT_FILE} can't be written"))?;
@@ -179,24 +222,22 @@ fn start() -> anyhow::Result<()> {
 
 /// The script goes last, so that a failure can be followed by another try.
 fn remove() -> anyhow::Result<()> {
-    let delete = |file: &str| match fs::remove_file(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        deleted => deleted.with_context(|| format!("{file} can't be deleted")),
-    };
     if is_set_up() {
-        run_script("stop").context("the swap stays on. Is there enough memory for what it holds?")?;
+        run_program("/bin/sh", &[SCRIPT, "stop"])
+            .context("the swap stays on. Is there enough memory for what it holds?")?;
     }
     if Path::new(UNIT_FILE).exists() {
         systemctl(&["disable", "--now", UNIT])?;
-        delete(UNIT_FILE)?;
+        delete(UNIT_FILE, fs::remove_file)?;
         systemctl(&["daemon-reload"])?;
     }
-    delete(FILE)?;
-    delete(SCRIPT)
+    delete_file()?;
+    delete(HOOK, fs::remove_file)?;
+    delete(SCRIPT, fs::remove_file)
 }
 
-fn run_script(step: &str) -> anyhow::Result<()> {
-    let ran = Command::new("/bin/sh").args([SCRIPT, step]).output().context("/bin/sh can't be run")?;
+fn run_program(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
+    let ran = Command::new(program).args(arguments).output().with_context(|| format!("{program} can't be run"))?;
     ensure!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr).trim());
     Ok(())
 }
