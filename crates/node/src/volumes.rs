@@ -196,12 +196,18 @@ impl Volumes {
     }
 
     /// Each folder here, as if no other node had one of its volume. It reads the disk, so the index learns what was done by hand.
-    pub(crate) async fn list(&self, namespace: &str) -> io::Result<embermesh_types::volume::Volumes> {
+    pub(crate) async fn list(
+        &self,
+        namespace: &str,
+        only: Option<String>,
+    ) -> io::Result<embermesh_types::volume::Volumes> {
         let mut list = embermesh_types::volume::Volumes::default();
-        let mut unseen = BTreeSet::from_iter(self.index().all().iter().map(|folder| folder.volume.id.clone()));
+        let indexed = if only.is_none() { self.index().all() } else { Default::default() };
+        let mut unseen = BTreeSet::from_iter(indexed.iter().map(|folder| folder.volume.id.clone()));
         let read = |root: &Path| {
+            let ids = only.map_or_else(|| StoredVolume::ids(root), |id| Ok(vec![id]))?;
             let with_state = |volume: StoredVolume| (volume.has_folders(), volume);
-            Ok(Vec::from_iter(StoredVolume::all(root)?.into_iter().map(|volume| volume.map(with_state))))
+            Ok(Vec::from_iter(StoredVolume::among(root, &ids).into_iter().map(|volume| volume.map(with_state))))
         };
         for found in timeout(LIST_TIMEOUT, self.mounter.in_volumes(read)).await?? {
             match found {

@@ -127,12 +127,17 @@ impl StoredVolume {
 
     /// With an error for each that can not be read.
     pub fn all(root: &Path) -> io::Result<Vec<io::Result<Self>>> {
+        Ok(Self::among(root, &Self::ids(root)?))
+    }
+
+    /// The same for those of the `ids` that exist.
+    pub fn among(root: &Path, ids: &[String]) -> Vec<io::Result<Self>> {
         let open = |id: &String| match Self::open(root, id) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => Some(Err(io::Error::other(format!("{}: {error}", root.join(id).display())))),
             Ok(volume) => Some(Ok(volume)),
         };
-        Ok(Self::ids(root)?.iter().filter_map(open).collect())
+        ids.iter().filter_map(open).collect()
     }
 
     pub fn set_title(&mut self, title: Title) -> io::Result<()> {

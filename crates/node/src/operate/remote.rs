@@ -128,8 +128,17 @@ impl<'a> Member<'a> {
 
 #[async_trait]
 impl Members for Arc<Operations> {
-    async fn list_volumes(&self, node: &NodeId, namespace: &str) -> Result<Volumes, OperatorError> {
-        Member::find(self, node.as_str())?.run(Command::ListVolumes(namespace.to_owned()), CALL_TIMEOUT).await
+    async fn list_volumes(&self, node: &NodeId, namespace: &str, only: Option<&str>) -> Result<Volumes, OperatorError> {
+        let member = Member::find(self, node.as_str())?;
+        if let Some(id) = only {
+            let command = v1::FindVolumeCommand { namespace: namespace.to_owned(), id: id.to_owned() };
+            match member.run(Command::FindVolume(command), CALL_TIMEOUT).await {
+                // The previous release does not know that command.
+                Err(OperatorError::Conflict(_)) => {}
+                found => return found,
+            }
+        }
+        member.run(Command::ListVolumes(namespace.to_owned()), CALL_TIMEOUT).await
     }
 
     async fn create_volume(

@@ -45,6 +45,7 @@ impl Operator for Service {
                 | Command::ServiceLog(_)
                 | Command::Requests(_)
                 | Command::ListVolumes(_)
+                | Command::FindVolume(_)
                 | Command::Releasing(_)
         ) {
             tracing::info!(?command, "a peer passed on an operator's command");
@@ -108,7 +109,10 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
             json!(operations.containers.table.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
-        Command::ListVolumes(namespace) => json!(operations.mesh_volumes().volumes_here(&namespace).await?),
+        Command::ListVolumes(namespace) => json!(operations.mesh_volumes().volumes_here(&namespace, None).await?),
+        Command::FindVolume(v1::FindVolumeCommand { namespace, id }) => {
+            json!(operations.mesh_volumes().volumes_here(&namespace, Some(id)).await?)
+        }
         Command::CreateVolume(command) => json!(operations.mesh_volumes().create_volume_here(command).await?),
         Command::PrepareUpdate(command) => {
             json!(Box::pin(operations.volumes.mounter.prepare_update(command)).await.err().map(|why| why.to_string()))

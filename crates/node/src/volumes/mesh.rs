@@ -30,7 +30,8 @@ const SURVEYED_AT_ONCE: usize = 64;
 /// Has a member do something, which may be this node.
 #[async_trait]
 pub(crate) trait Members: Sync {
-    async fn list_volumes(&self, node: &NodeId, namespace: &str) -> Result<Volumes, OperatorError>;
+    /// With `only`, the answer may leave out the volumes with other ids.
+    async fn list_volumes(&self, node: &NodeId, namespace: &str, only: Option<&str>) -> Result<Volumes, OperatorError>;
 
     async fn create_volume(
         &self,
@@ -168,11 +169,11 @@ impl MeshVolumes<'_> {
         Ok(link.call(step, patience).await?)
     }
 
-    pub(crate) async fn volumes_here(&self, namespace: &str) -> Result<Volumes, OperatorError> {
+    pub(crate) async fn volumes_here(&self, namespace: &str, only: Option<String>) -> Result<Volumes, OperatorError> {
         let unreadable = |error| {
             OperatorError::Unavailable(format!("the volumes of node {} can't be read: {error}", self.context.id()))
         };
-        self.volumes.list(namespace).await.map_err(unreadable)
+        self.volumes.list(namespace, only).await.map_err(unreadable)
     }
 
     pub(crate) async fn create_volume_here(&self, command: v1::CreateVolumeCommand) -> Result<Place, OperatorError> {
@@ -238,7 +239,9 @@ impl MeshVolumes<'_> {
     }
 
     async fn node_with(&self, key: &VolumeKey) -> Result<NodeId, OperatorError> {
-        Ok(present(self.find_in(&self.survey(&key.namespace).await, key)?)?.term().node)
+        // A backup asks this for each volume, so it must not read all.
+        let survey = self.survey_of(&key.namespace, Some(&key.id)).await;
+        Ok(present(self.find_in(&survey, key)?)?.term().node)
     }
 
     fn find_in(&self, survey: &Survey, key: &VolumeKey) -> Result<VolumeView, OperatorError> {
@@ -264,8 +267,12 @@ impl MeshVolumes<'_> {
     }
 
     async fn survey(&self, namespace: &str) -> Survey {
+        self.survey_of(namespace, None).await
+    }
+
+    async fn survey_of(&self, namespace: &str, only: Option<&str>) -> Survey {
         let ask = |node: NodeId| async move {
-            let answer = self.members.list_volumes(&node, namespace).await;
+            let answer = self.members.list_volumes(&node, namespace, only).await;
             (node, answer)
         };
         let mut nodes = Vec::from_iter(self.membership.peers().live().into_iter().map(|(id, _)| id));
