@@ -76,7 +76,10 @@ fn a_function_keeps_its_upload_until_an_update_names_an_image_and_deploys_by_nam
     expect_words(&user.types(0, &format!("embermesh {deploy}")), &["`box` exists here", "add --port"]);
     let action: Value = serde_json::from_str(&user.types(0, "embermesh action get box --output json")).unwrap();
     assert_eq!(action["exec"]["image_arch"], std::env::consts::ARCH);
-    expect_words(&user.types(0, &format!("embermesh {deploy}")), &["unchanged"]);
+    for home in ["$HOME", "$HOME/another"] {
+        let said = user.types(0, &format!("HOME={home} embermesh {deploy}"));
+        assert!(said.contains("unchanged") && !said.contains("taking"), "{said}");
+    }
 
     drop(image);
     let image = build(&python, 2);

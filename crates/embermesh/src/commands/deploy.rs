@@ -61,6 +61,8 @@ struct Deployment<'a> {
     settings: Change,
     /// A save under `--watch` does not upload the image again.
     image: OnceCell<Option<Uploaded>>,
+    /// The mesh lacks pieces of an earlier upload, so the image has to be saved again.
+    has_lost_pieces: bool,
     platform: Option<Platform>,
     /// The options, with the commands that were chosen for this attempt.
     service: ServiceArgs,
@@ -103,6 +105,7 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
     }
     let mut deployment = Deployment {
         image: OnceCell::new(),
+        has_lost_pieces: false,
         client,
         args,
         name,
@@ -247,6 +250,7 @@ impl Deployment<'_> {
             let ended = self.attempt(output).await;
             if ended.as_ref().is_err_and(bundle::lacks_pieces) {
                 self.image.take();
+                self.has_lost_pieces = true;
             }
             ended
         })
@@ -284,7 +288,7 @@ impl Deployment<'_> {
         } else if Path::new(file).exists() {
             output.remark(&format!("note: the service runs an image, so `{file}` is not uploaded"));
         }
-        let image = self.image(output).await?;
+        let image = self.image(&before, output).await?;
         // Installing and uploading may take minutes, in which somebody may have changed the action.
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
@@ -311,10 +315,17 @@ impl Deployment<'_> {
         shown
     }
 
-    async fn image(&self, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
+    async fn image(&self, before: &Before, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
         let Some(image) = self.args.settings.image.as_ref().filter(|_| !self.args.no_upload) else { return Ok(None) };
-        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, Terms::default(), output));
-        Ok(self.image.get_or_try_init(|| upload).await?.as_ref())
+        let upload = async || {
+            let mut uploads = Vec::from_iter(image::upload_in(&before.exec).into_iter().chain(image::recent_uploads()));
+            uploads.retain(|_| !self.has_lost_pieces);
+            let terms = Terms { pull: Pull::Always, uploads: &uploads };
+            let uploaded = Box::pin(image::upload(self.client, &self.name.namespace, image, terms, output)).await?;
+            image::note_uploads(uploaded.iter().map(|it| &it.upload));
+            Ok::<_, CommandError>(uploaded)
+        };
+        Ok(self.image.get_or_try_init(upload).await?.as_ref())
     }
 
     fn set_exec(&self, change: &mut Change, before: &Value, source: Option<Source<'_>>) -> Result<(), CommandError> {

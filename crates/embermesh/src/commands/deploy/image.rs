@@ -43,7 +43,6 @@ pub(super) struct Uploaded {
 }
 
 /// How an image is taken.
-#[derive(Default)]
 pub(super) struct Terms<'a> {
     pub(super) pull: Pull,
     /// Earlier ones, which the namespace may still have.
@@ -51,12 +50,11 @@ pub(super) struct Terms<'a> {
 }
 
 /// When the user's Docker pulls an image.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::commands) enum Pull {
     Never,
     Missing,
     /// Also to renew one that it has pulled before.
-    #[default]
     Always,
 }
 
@@ -87,7 +85,7 @@ pub(super) async fn upload(
         Ok(local) => local,
         Err(why) if terms.pull == Pull::Never => {
             return Err(CommandError::Input(format!(
-                "image `{name}` has `pull_policy: never`, and your Docker can't give it: {why}. Build or load it first"
+                "image `{name}` can't be uploaded, and no node may pull it, since it has `pull_policy: never`: {why}"
             )));
         }
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
@@ -123,7 +121,7 @@ pub(super) async fn upload(
     }
 }
 
-/// Those of this user's last stacks, the newest first. Many stacks share an image, and saving one takes long.
+/// Those of this user's last deployments, the newest first. Many apps share an image, and saving one takes long.
 pub(super) fn recent_uploads() -> Vec<Upload> {
     Slot::take(RECENT_SLOT).ok().and_then(|slot| slot.record()).unwrap_or_default()
 }
@@ -132,6 +130,12 @@ pub(super) fn note_uploads<'a>(uploads: impl Iterator<Item = &'a Upload>) {
     let (mut all, mut seen) = (Vec::from_iter(uploads.cloned().chain(recent_uploads())), BTreeSet::new());
     all.retain(|upload| seen.len() < MOST_RECENT && seen.insert(upload.bundle.hash.clone()));
     Slot::take(RECENT_SLOT).iter().for_each(|slot| slot.keep(&all));
+}
+
+/// Docker's classic store knows an image by the same id as the mesh, so any machine can tell that it is unchanged.
+pub(super) fn upload_in(exec: &Value) -> Option<Upload> {
+    let [hash, id, arch] = FIELDS.map(|field| exec[field].as_str().map(str::to_owned));
+    Some(Upload { bundle: BundleRef { hash: hash?, bytes: 0 }, source_id: id.clone()?, id: id?, arch: arch? })
 }
 
 /// Gives `exec` the upload of the `exec` in `from`, or none if that has none.
