@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures a stack of three beside the same file under Compose: its start, a repeat, and queries between its members.
+"""Measures a stack of three beside the same file under Compose: its start, a repeat, an update, and queries.
 
 Needs root, Docker, `docker-compose` 2 or later, and images like Docker's own `postgres`, `redis` and `python`. The
 node has 8 GiB, and otherwise its default settings. A figure is the median of its rounds, in which the arms take turns.
@@ -29,6 +29,7 @@ services:
     image: {python}
     command: python3 -m http.server 8000
     init: true
+    environment: {{RELEASE: first}}
     ports: ["127.0.0.1:{port}:8000"]
     depends_on: {{db: {{condition: service_healthy}}, cache: {{condition: service_started}}}}
   db:
@@ -75,6 +76,7 @@ class Arm:
     """One project."""
 
     def __init__(self, file: Path, port: int, up: list[str], shell: list[str], down: list[str]) -> None:
+        self.file = file
         self.host, self.port = f"{file.parent.name}.guest.localhost", port
         self.up, self.shell, self.down = up, shell, down
 
@@ -93,11 +95,12 @@ class Arm:
         if not until(self.serves, 0.02):
             raise SystemExit(f"error: {self.host} does not serve")
 
-    def measure(self) -> tuple[float, float, float]:
-        """The start and a repeat in seconds, and queries a second."""
+    def measure(self) -> tuple[float, float, float, float]:
+        """The start, a repeat and an update of `web` in seconds, and queries a second."""
         try:
             start, repeat = seconds(self.start), seconds(self.start)
-            return start, repeat, float(run(*self.shell, "python3", "-c", QUERIES))
+            self.file.write_text(self.file.read_text().replace("RELEASE: first", "RELEASE: second"))
+            return start, repeat, seconds(self.start), float(run(*self.shell, "python3", "-c", QUERIES))
         finally:
             run(*self.down)
 
@@ -125,7 +128,7 @@ def compare(folder: Path, mesh: list[str], ingress: int, images: dict[str, str],
     first = seconds(ours("first").start)
     figures = [(ours(f"ours{nth}").measure(), theirs(f"{folder.name}{nth}").measure()) for nth in range(rounds)]
     rows = [["the first start, with the upload, s", f"{first:.2f}", "", ""]]
-    for at, title in enumerate(["a start, s", "a repeat, s", "queries a second"]):
+    for at, title in enumerate(["a start, s", "a repeat, s", "an update, s", "queries a second"]):
         own, other = (median(arms[arm][at] for arms in figures) for arm in (0, 1))
         rows.append([title, f"{own:,.2f}", f"{other:,.2f}", f"{own / other:.2f}"])
     print_table(["", "mesh", "Compose", "ratio"], rows)

@@ -67,6 +67,9 @@ elif member == "store":
     serve(7000)
 elif member == "postgres":
     Path("/proc/self/comm").write_text(member)
+    os.chdir("/data")
+    for folder in ["base", "pg_tblspc"]:
+        Path(folder).mkdir(exist_ok=True)
     NOTES.touch()
     serve(7000)
 elif member == "redis":

@@ -76,7 +76,9 @@ fn a_function_keeps_its_upload_until_an_update_names_an_image_and_deploys_by_nam
     expect_words(&user.types(0, &format!("embermesh {deploy}")), &["`box` exists here", "add --port"]);
     let action: Value = serde_json::from_str(&user.types(0, "embermesh action get box --output json")).unwrap();
     assert_eq!(action["exec"]["image_arch"], std::env::consts::ARCH);
-    for home in ["$HOME", "$HOME/another"] {
+    // Only Docker's classic store has the mesh's id, which tells another machine that the image is the same.
+    let has_same_id = action["exec"]["image_id"] == docker(&["image", "inspect", "--format={{.Id}}", &image.0]);
+    for home in ["$HOME"].into_iter().chain(has_same_id.then_some("$HOME/another")) {
         let said = user.types(0, &format!("HOME={home} embermesh {deploy}"));
         assert!(said.contains("unchanged") && !said.contains("taking"), "{said}");
     }

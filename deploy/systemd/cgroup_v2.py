@@ -87,7 +87,7 @@ services:
       - sh
       - -c
       - |
-        dd if=/dev/zero bs=100M count=1 iflag=fullblock | sleep 9999 &
+        tr '\\0' x < /dev/zero | dd bs=100M count=1 iflag=fullblock | sleep 9999 &
         cat /proc/sys/kernel/random/uuid > /index.html && exec httpd -f
     healthcheck: {test: [CMD, wget, --spider, 127.0.0.1], interval: 2s, timeout: 60s, retries: 100}
 """
@@ -298,8 +298,9 @@ def try_stack(swap: str) -> None:
         return sh(f"cat $(find /sys/fs/cgroup -name '*stack_*.slice' -prune)/{file}").strip()
 
     def takes(mb: int) -> str:
-        take = f"dd if=/dev/zero of=/dev/null bs={mb}M count=1 iflag=fullblock"
-        return shown(f"embermesh exec web/store -- {take}; echo status $?")
+        # The kernel frees huge pages that have only zeros.
+        take = f"tr '\\0' x < /dev/zero | dd of=/dev/null bs={mb}M count=1 iflag=fullblock"
+        return shown(f'embermesh exec web/store -- sh -c "{take}"; echo status $?')
 
     print(f"== a stack, with {swap} of swap")
     sh(f"swapon /dev/vdb; mkdir -p /tmp/web; docker image inspect busybox || ({BUSYBOX})")

@@ -103,6 +103,7 @@ pub(super) async fn upload(
         Err(error) => {
             let why = format!("it can't be saved, which takes twice its size in TMPDIR or else /var/tmp: {error}");
             return match local.may_be_in_registry() {
+                _ if terms.pull == Pull::Never => Err(CommandError::Input(format!("image `{name}`: {why}"))),
                 true => Ok(by_name(name, &why, output)),
                 false => Err(CommandError::Input(format!("image `{name}`: {why}; --no-upload leaves it to the nodes"))),
             };

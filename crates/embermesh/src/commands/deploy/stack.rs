@@ -220,9 +220,10 @@ impl Deployment<'_> {
             }
             match &images[&member.image] {
                 Some(image) => (member.upload, member.port) = (Some(image.upload.clone()), member.port.or(image.port)),
-                None if plan.built.contains(name) => {
+                None if is_only_here(name, &plan.stack.members[name].image) => {
                     return Err(CommandError::Input(format!(
-                        "the image of member {name} is built here, so no node can pull it"
+                        "the image of member {name} was not uploaded, and no node can pull it: it is built here, or has \
+                         `pull_policy: never`"
                     )));
                 }
                 None => {}

@@ -71,8 +71,8 @@ impl Check {
 }
 
 impl Supervisor {
-    /// Takes the member through its phases. Time counts only while the stack runs.
-    pub(super) async fn until_up(&self, meter: &Meter) {
+    /// Takes the member through its phases. One that `has_started` long ago only needs its check. Time counts only while the stack runs.
+    pub(super) async fn until_up(&self, meter: &Meter, has_started: bool) {
         let check = Check::of(&self.settings().healthcheck, self.member().image.healthcheck.as_ref());
         let (mut age, mut checked_at) = (Duration::ZERO, Duration::ZERO);
         let (mut computed, mut phase) = (VecDeque::new(), Phase::Starting);
@@ -87,13 +87,17 @@ impl Supervisor {
             computed.push_back(time);
             let earlier = if computed.len() > RESTING_TICKS { computed.pop_front() } else { None };
             let rests = earlier.is_some_and(|earlier| time.abs_diff(earlier) < LEAST_WORK);
-            if phase == Phase::Starting && (listens || rests || age >= LONGEST_START) {
+            if phase == Phase::Starting && (has_started || listens || rests || age >= LONGEST_START) {
                 phase = if check.is_some() { Phase::Checking } else { break };
                 self.set(phase.clone());
             }
             let Some(check) = &check else { continue };
             // While images set their data up, a database may answer on its socket. Its check would pass too early then.
-            let pause = if listens && phase == Phase::Checking { check.interval.min(age / 10) } else { check.interval };
+            let pause = if (listens || has_started) && phase == Phase::Checking {
+                check.interval.min(age / 10)
+            } else {
+                check.interval
+            };
             if age - checked_at < pause {
                 continue;
             }

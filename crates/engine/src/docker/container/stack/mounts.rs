@@ -83,12 +83,12 @@ pub(super) async fn prepare(
     Ok(mounts.into_iter().map(|(name, mounts)| (name, mounts.into_iter().filter_map(bind).collect())).collect())
 }
 
-/// The places of the member that a running member could turn into links.
-pub(super) fn exposed_places<'a>(stack: &'a Stack, name: &str) -> Vec<&'a str> {
+/// Whether a running member could turn one of this member's places into a link.
+pub(super) fn is_exposed(stack: &Stack, name: &str) -> bool {
     let all = stack.members.values().flat_map(|member| member.mounts.values());
     let writable = Vec::from_iter(all.filter(|mount| !mount.read_only).filter_map(|mount| mount.kept.as_deref()));
-    let is_exposed = |place: &&str| writable.iter().any(|outer| outer != place && Path::new(place).starts_with(outer));
-    stack.members[name].mounts.values().filter_map(|mount| mount.kept.as_deref()).filter(is_exposed).collect()
+    let is_inside = |place: &str| writable.iter().any(|outer| *outer != place && Path::new(place).starts_with(outer));
+    stack.members[name].mounts.values().filter_map(|mount| mount.kept.as_deref()).any(is_inside)
 }
 
 /// Joins the paths. Fails unless all that exists on the way is a folder; the last part may be anything. Blocks.

@@ -86,9 +86,13 @@ impl Supervisor {
         self.stack.statuses.send_modify(|statuses| statuses.set(&self.name, phase));
     }
 
+    fn is_stack_starting(&self) -> bool {
+        self.stack.is_starting.load(Ordering::Relaxed)
+    }
+
     /// `deploy` shows the line while the stack starts.
     pub(super) fn tell(&self, what: &str) {
-        let prefix = if self.stack.is_starting.load(Ordering::Relaxed) { NOT_READY } else { "embermesh: " };
+        let prefix = if self.is_stack_starting() { NOT_READY } else { "embermesh: " };
         self.stack.tell(&format!("{prefix}member {} {what}", self.name));
     }
 
@@ -103,6 +107,7 @@ impl Supervisor {
     /// Returns the member's last phase.
     async fn supervise(&self, mut adopted: Option<Output>) -> Phase {
         let mut has_run = adopted.is_some();
+        let is_inherited = has_run && self.stack.inherits(&self.name);
         if !has_run && let Verdict::Failed(why) = self.await_dependencies().await {
             return Phase::Failed(why);
         }
@@ -120,7 +125,7 @@ impl Supervisor {
             }
             let starts_again = match self.settings().restart {
                 // It may have lost a connection in the update, which would not have happened under Compose.
-                _ if restarts == 0 && self.stack.inherits(&self.name) => true,
+                _ if is_inherited && restarts == 0 && (end.is_err() || self.is_stack_starting()) => true,
                 Restart::No => false,
                 Restart::OnFailure(most) => end.is_err() && most.is_none_or(|most| restarts < most),
                 Restart::Always => true,
@@ -152,7 +157,7 @@ impl Supervisor {
         }
         self.set(if self.is_needed { Phase::Failed(why) } else { phase });
         let failure = self.stack.statuses.borrow().final_failure();
-        if let Some(why) = failure.filter(|_| !self.stack.is_starting.load(Ordering::Relaxed)) {
+        if let Some(why) = failure.filter(|_| !self.is_stack_starting()) {
             self.container.clone().end_now(self.engine.clone(), why);
         }
     }
@@ -166,8 +171,9 @@ impl Supervisor {
 
     /// One run. The inner error says how it has ended, unless that was with status 0.
     async fn run(&self, adopted: Option<Output>) -> Result<Result<(), String>, Failure> {
+        let has_started = adopted.is_some();
         // A trial checks the health of an inherited member too.
-        let is_adopted = adopted.is_some() && !self.stack.inherits(&self.name);
+        let is_adopted = has_started && !self.stack.inherits(&self.name);
         let output = match adopted {
             Some(output) => output,
             None => {
@@ -196,7 +202,7 @@ impl Supervisor {
         let lines = LastLines::of_member(Arc::new(Prefixed { prefix, sink: self.stack.logs.clone() }));
         let come_up = async {
             if let Some(meter) = meter.as_ref().filter(|_| !is_adopted) {
-                self.until_up(meter).await;
+                self.until_up(meter, has_started).await;
             }
             pending().await
         };
@@ -214,22 +220,23 @@ impl Supervisor {
 
     async fn start(&self) -> Result<Output, Failure> {
         let (api, id) = (&self.engine.api, &self.member().docker_id);
-        let exposed = mounts::exposed_places(&self.stack.model, &self.name);
-        let _turn = match exposed.is_empty() {
-            true => (Some(self.stack.starts.read().await), None),
-            false => (None, Some(self.stack.starts.write().await)),
+        let is_exposed = mounts::is_exposed(&self.stack.model, &self.name);
+        let _turn = match is_exposed {
+            false => (Some(self.stack.starts.read().await), None),
+            true => (None, Some(self.stack.starts.write().await)),
         };
         if self.container.removal.is_cancelled() {
             return Err(Failure::Conflict("its stack is stopping".to_owned()));
         }
         let output = api.attach(id).await?.output;
-        // No other member may put a link in such a place between this look and Docker's.
-        let others = Vec::from_iter(self.stack.members().filter(|(name, _)| *name != self.name && !exposed.is_empty()));
+        // No other member may put a link in one of its places between this look and Docker's.
+        let others = Vec::from_iter(self.stack.members().filter(|(name, _)| *name != self.name && is_exposed));
         let started = async {
             for (_, other) in &others {
                 self.pause(other).await?;
             }
-            for place in exposed {
+            // Also the other places, which a member of an earlier revision may have reached.
+            for place in self.settings().mounts.values().filter_map(|mount| mount.kept.as_deref()) {
                 mounts::source_beneath(&self.top, place).map_err(|error| Failure::Refused(error.to_string()))?;
             }
             for _ in 1..START_TRIES {
