@@ -220,7 +220,7 @@ async fn end_services(plan: &Plan, lapsed: &BTreeSet<String>) -> Result<(), Fail
         api.remove(&plan.owner.warden_name(&label)).await.ok()
     };
     join_all(services(&api, &plan.owner).await?.into_iter().map(end)).await;
-    // One after another: Docker takes so long for a hundred at once that the calls would time out.
+    // One after another, so that no call waits behind a hundred others until its deadline.
     stacks::remove_selected(&api, &plan.owner.filter()).await
 }
 
